@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Secret};
 use kontiki_apimachinery::network_policy;
 use kontiki_apimachinery::scheduling::STANDING;
 use kontiki_base::resources;
@@ -212,6 +212,14 @@ impl ObjectCache {
         parse(&json)
     }
 
+    /// The data of a Secret as text.
+    pub fn secret_texts(&self, ns: &str, name: &str) -> Option<BTreeMap<String, String>> {
+        let secret: Secret = self.get(resources::SECRETS, ns, name)?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        let data = secret.data.into_iter().flatten();
+        Some(data.map(|(key, value)| (key, text(&value.0))).collect())
+    }
+
     pub fn list_json(&self, resource: &str) -> BTreeMap<(String, String), Bytes> {
         let objects = self.objects.lock();
         in_resource(&objects, resource)
@@ -230,12 +238,8 @@ impl ObjectCache {
         &self,
         resource: &str,
     ) -> Vec<((String, String), T)> {
-        let texts: Vec<_> = in_resource(&self.objects.lock(), resource)
-            .map(|(key, stored)| ((key.1.clone(), key.2.clone()), stored.json.clone()))
-            .collect();
-        texts
-            .into_iter()
-            .filter_map(|(name, json)| Some((name, parse(&json)?)))
+        let all = self.list_json(resource).into_iter();
+        all.filter_map(|(name, json)| Some((name, parse(&json)?)))
             .collect()
     }
 }
@@ -251,13 +255,9 @@ fn in_resource<'a>(
 }
 
 pub(crate) fn parse<T: DeserializeOwned>(json: &Bytes) -> Option<T> {
-    match serde_json::from_slice(json) {
-        Ok(object) => Some(object),
-        Err(error) => {
-            tracing::error!(%error, "failed to decode an assigned object");
-            None
-        }
-    }
+    serde_json::from_slice(json)
+        .inspect_err(|error| tracing::error!(%error, "failed to decode an assigned object"))
+        .ok()
 }
 
 #[cfg(test)]

@@ -14,8 +14,7 @@ use tokio::sync::watch;
 
 use crate::cache::ObjectCache;
 use crate::config::{AgentConfig, Capacity, NetworkConfig, Part};
-use crate::containers::log_links;
-use crate::containers::log_links::LogLinks;
+use crate::containers::log_links::{self, LogLinks};
 use crate::csi::{self, CsiDrivers, PluginWatcher};
 use crate::devices::DraDrivers;
 use crate::error::Error;
@@ -87,13 +86,8 @@ impl Components {
             NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip))),
         };
         let log_dir = node.writes_files.then(|| log_links::ROOT.into());
-        Self::new(
-            node,
-            Arc::clone(&config.runtime),
-            pod_network,
-            csi::ROOT.into(),
-            log_dir,
-        )
+        let runtime = Arc::clone(&config.runtime);
+        Self::new(node, runtime, pod_network, csi::ROOT.into(), log_dir)
     }
 
     /// `kubelet_dir` holds the sockets and mounts of CSI drivers, and `log_dir` the links for log collectors.

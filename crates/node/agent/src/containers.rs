@@ -3,9 +3,12 @@
 pub(crate) mod container_resources;
 pub(crate) mod downward_api;
 pub(crate) mod env;
+mod error;
 pub(crate) mod etc_files;
 pub(crate) mod log_links;
 pub(crate) mod mounts;
 pub(crate) mod recursive_read_only;
 pub(crate) mod security;
 pub(crate) mod spec;
+
+pub use self::error::Error;

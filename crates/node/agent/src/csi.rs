@@ -32,7 +32,9 @@ pub use self::publish::publish;
 pub use self::registration::PluginWatcher;
 use self::request::volume_request;
 use crate::cache::ObjectCache;
+use crate::files::{self, PathError, with_path};
 use crate::node::NodeInfo;
+use crate::session::api_client;
 use crate::volumes::dirs;
 
 /// The kubelet's root directory, which the manifests of drivers hard-code.
@@ -41,6 +43,36 @@ pub const ROOT: &str = "/var/lib/kubelet";
 const RECORD_FILE: &str = "kontiki.json";
 
 type VolumeLock = Arc<tokio::sync::Mutex<()>>;
+
+/// The errors of CSI volumes, and of the registration of and calls to kubelet plugins.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("driver name {0} not found in the list of registered CSI drivers")]
+    NotRegistered(String),
+    #[error("{0}: {1}")]
+    Connect(PathBuf, #[source] tonic::transport::Error),
+    /// Formatted as grpc-go does.
+    #[error("rpc error: code = {:?} desc = {}", .0.code(), .0.message())]
+    Rpc(#[from] tonic::Status),
+    #[error("{0}: registration timed out")]
+    RegistrationTimeout(PathBuf),
+    #[error("unsupported plugin type {0}")]
+    UnsupportedPlugin(String),
+    #[error("none of the driver's API versions is supported: {}", .0.join(", "))]
+    UnsupportedVersions(Vec<String>),
+    #[error("AttachVolume.Attach failed: {0}")]
+    AttachFailed(String),
+    #[error("volume attachment {0} is not attached yet")]
+    NotAttached(String),
+    #[error("secret \"{0}\" not found")]
+    MissingSecret(String),
+    #[error("failed to fetch token: {0}")]
+    FetchToken(#[source] api_client::Error),
+    #[error(transparent)]
+    Api(#[from] api_client::Error),
+    #[error(transparent)]
+    Path(#[from] PathError),
+}
 
 pub struct CsiDrivers {
     root: PathBuf,
@@ -94,18 +126,14 @@ impl CsiDrivers {
         lock.lock_owned().await
     }
 
-    fn get(&self, name: &str) -> Result<Arc<Driver>, String> {
+    fn get(&self, name: &str) -> Result<Arc<Driver>, Error> {
         let found = self.registered.lock().get(name).cloned();
-        found.ok_or_else(|| {
-            format!("driver name {name} not found in the list of registered CSI drivers")
-        })
+        found.ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }
 
     fn dir(&self, pod_uid: &str) -> PathBuf {
-        self.root
-            .join("pods")
-            .join(pod_uid)
-            .join("volumes/kubernetes.io~csi")
+        let pod_dir = self.root.join("pods").join(pod_uid);
+        pod_dir.join("volumes/kubernetes.io~csi")
     }
 
     /// The path at which a pod's volume is published.
@@ -120,22 +148,14 @@ impl CsiDrivers {
     }
 
     fn records(&self, pod_uid: &str) -> Vec<(PathBuf, VolumeRecord)> {
-        let entries = fs::read_dir(self.dir(pod_uid))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let dirs = entries.map(|entry| entry.path());
-        dirs.filter_map(|dir| Some((read_record(&dir)?, dir)))
-            .map(|(record, dir)| (dir, record))
+        files::list(&self.dir(pod_uid))
+            .filter_map(|dir| read_record(&dir).map(|record| (dir, record)))
             .collect()
     }
 
     fn all_records(&self) -> Vec<(PathBuf, VolumeRecord)> {
-        let pods = fs::read_dir(self.root.join("pods"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        pods.flat_map(|entry| self.records(&entry.file_name().to_string_lossy()))
+        files::list(&self.root.join("pods"))
+            .flat_map(|pod| self.records(&pod.file_name().unwrap_or_default().to_string_lossy()))
             .collect()
     }
 
@@ -149,10 +169,7 @@ impl CsiDrivers {
     }
 
     pub fn uses_fs_group(&self, pod_uid: &str, name: &str) -> bool {
-        let dir = self.dir(pod_uid).join(name);
-        self.records(pod_uid)
-            .into_iter()
-            .any(|(of, record)| of == dir && record.takes_group)
+        read_record(&self.dir(pod_uid).join(name)).is_some_and(|record| record.takes_group)
     }
 
     /// The node's `status.volumesInUse`.
@@ -166,7 +183,7 @@ impl CsiDrivers {
 }
 
 fn read_record(dir: &Path) -> Option<VolumeRecord> {
-    serde_json::from_slice(&fs::read(dir.join(RECORD_FILE)).ok()?).ok()
+    files::read_json(&dir.join(RECORD_FILE)).ok()
 }
 
 fn write_record(dir: &Path, record: &VolumeRecord) -> std::io::Result<()> {
@@ -216,8 +233,7 @@ pub fn name(cache: &ObjectCache, pod: &Pod, volume: &Volume) -> Option<String> {
 }
 
 /// Unpublishes the volumes of a pod, and unstages those that no other pod of this machine uses.
-pub async fn unpublish(csi: &CsiDrivers, pod_uid: &str) -> Result<(), String> {
-    let drivers = &csi;
+pub async fn unpublish(drivers: &CsiDrivers, pod_uid: &str) -> Result<(), Error> {
     for (dir, record) in drivers.records(pod_uid) {
         let _guard = drivers.lock_volume(&record).await;
         let driver = drivers.get(&record.driver)?;
@@ -234,7 +250,7 @@ pub async fn unpublish(csi: &CsiDrivers, pod_uid: &str) -> Result<(), String> {
         // The driver may have removed the mount point already. For a block volume, it is a file.
         let _ = fs::remove_dir(&target).or_else(|_| fs::remove_file(&target));
         let removed = fs::remove_file(dir.join(RECORD_FILE)).and_then(|()| fs::remove_dir(&dir));
-        removed.map_err(|error| format!("{}: {error}", dir.display()))?;
+        removed.map_err(with_path(&dir))?;
         drivers.changed.notify_one();
     }
     // The parent directory of all pods is kept: drivers have mounted it, and would not see a new one.

@@ -21,11 +21,38 @@ use kontiki_kinds::resource::devices::{Behind, CLAIMS, behind, entries, is_reser
 use serde::{Deserialize, Serialize};
 
 use crate::cache::ObjectCache;
+use crate::csi;
+use crate::files::{self, PathError, with_path};
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
 /// The file in a pod's directory that records its prepared claims.
 const RECORD_FILE: &str = "devices.json";
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("resource claim {0:?} not created yet")]
+    NotCreated(String),
+    #[error("resourceclaim {0:?} not found")]
+    NotFound(String),
+    #[error("pod {pod} is not allowed to use resource claim {claim}")]
+    NotReserved { pod: String, claim: String },
+    #[error("resource claim {0} is not allocated")]
+    NotAllocated(String),
+    #[error("DRA driver {0} is not registered")]
+    NotRegistered(String),
+    #[error("{driver} could not {action} resource claim {claim}: {source}")]
+    Driver {
+        driver: String,
+        action: &'static str,
+        claim: String,
+        source: Box<dyn std::error::Error + Send + Sync>,
+    },
+    #[error(transparent)]
+    Connect(#[from] csi::Error),
+    #[error(transparent)]
+    Path(#[from] PathError),
+}
 
 /// The part of a pod's ResourceClaim that one driver serves.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -52,7 +79,7 @@ pub async fn prepare(
     cache: &ObjectCache,
     devices: &DraDrivers,
     pod: &Pod,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if entries(pod).is_empty() || !node.writes_files {
         return Ok(());
     }
@@ -61,19 +88,17 @@ pub async fn prepare(
         let name = match behind(pod, entry) {
             Behind::Claim(name) => name,
             Behind::Nothing => continue,
-            Behind::Waiting => {
-                return Err(format!("resource claim {:?} not created yet", entry.name));
-            }
+            Behind::Waiting => return Err(Error::NotCreated(entry.name.clone())),
         };
         let claim: Option<ResourceClaim> = cache.get(CLAIMS, pod.namespace(), name);
-        let claim = claim.ok_or_else(|| format!("resourceclaim {name:?} not found"))?;
+        let claim = claim.ok_or_else(|| Error::NotFound(name.to_owned()))?;
         prepared.extend(split_by_driver(pod, &entry.name, &claim)?);
     }
     let _guard = devices.lock().await;
     // Recorded before the drivers are called, so that a preparation that was interrupted is reverted too.
     write(node, pod.uid(), &prepared)?;
-    for claim_part in &mut prepared {
-        claim_part.devices = devices.prepare(claim_part).await?;
+    for part in &mut prepared {
+        part.devices = devices.prepare(part).await?;
     }
     write(node, pod.uid(), &prepared)
 }
@@ -82,23 +107,21 @@ fn split_by_driver(
     pod: &Pod,
     entry: &str,
     claim: &ResourceClaim,
-) -> Result<Vec<PreparedClaim>, String> {
+) -> Result<Vec<PreparedClaim>, Error> {
     let metadata = &claim.metadata;
     let name = metadata.name.clone().unwrap_or_default();
     if !is_reserved_for(claim, pod.uid()) {
-        let (pod, uid) = (pod.name(), pod.uid());
-        return Err(format!(
-            "pod {pod} ({uid}) is not allowed to use resource claim {name}"
-        ));
+        let pod = format!("{} ({})", pod.name(), pod.uid());
+        return Err(Error::NotReserved { pod, claim: name });
     }
     let status = claim.status.as_ref();
     let allocation = status
         .and_then(|status| status.allocation.as_ref())
-        .ok_or_else(|| format!("resource claim {name} is not allocated"))?;
+        .ok_or_else(|| Error::NotAllocated(name.clone()))?;
     let devices = allocation.devices.iter();
     let results = devices.flat_map(|devices| devices.results.iter().flatten());
     let drivers: BTreeSet<&String> = results.map(|result| &result.driver).collect();
-    let claim_part = |driver: &String| PreparedClaim {
+    let part = |driver: &String| PreparedClaim {
         entry: entry.to_owned(),
         driver: driver.clone(),
         namespace: metadata.namespace.clone().unwrap_or_default(),
@@ -106,7 +129,7 @@ fn split_by_driver(
         uid: metadata.uid.clone().unwrap_or_default(),
         devices: Vec::new(),
     };
-    Ok(drivers.into_iter().map(claim_part).collect())
+    Ok(drivers.into_iter().map(part).collect())
 }
 
 pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
@@ -118,15 +141,11 @@ pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
     let prepared = read(node, pod.uid());
     let mut ids = BTreeSet::new();
     for claim in claims {
-        let own = prepared
-            .iter()
-            .filter(|claim_part| claim_part.entry == claim.name);
-        let devices = own.flat_map(|claim_part| &claim_part.devices);
-        let fits = |device: &&PreparedDevice| match &claim.request {
-            Some(request) => device.is_for(request),
-            None => true,
-        };
-        ids.extend(devices.filter(fits).flat_map(|device| device.ids.clone()));
+        let request = claim.request.as_ref();
+        let parts = prepared.iter().filter(|part| part.entry == claim.name);
+        let devices = parts.flat_map(|part| &part.devices);
+        let requested = devices.filter(|device| request.is_none_or(|name| device.is_for(name)));
+        ids.extend(requested.flat_map(|device| device.ids.clone()));
     }
     ids.into_iter().collect()
 }
@@ -140,31 +159,27 @@ impl PreparedDevice {
 }
 
 /// Unprepares those claims of a pod that no other pod uses.
-pub async fn unprepare(node: &NodeInfo, devices: &DraDrivers, pod_uid: &str) -> Result<(), String> {
+pub async fn unprepare(node: &NodeInfo, devices: &DraDrivers, pod_uid: &str) -> Result<(), Error> {
     let path = record_path(node, pod_uid);
     if !node.writes_files || !path.exists() {
         return Ok(());
     }
     let _guard = devices.lock().await;
     let others = others(node, pod_uid);
-    for claim_part in read(node, pod_uid) {
-        let is_same = |other: &PreparedClaim| {
-            (&other.uid, &other.driver) == (&claim_part.uid, &claim_part.driver)
-        };
+    for part in read(node, pod_uid) {
+        let is_same =
+            |other: &PreparedClaim| (&other.uid, &other.driver) == (&part.uid, &part.driver);
         if !others.iter().any(is_same) {
-            devices.unprepare(&claim_part).await?;
+            devices.unprepare(&part).await?;
         }
     }
-    fs::remove_file(&path).map_err(|error| format!("{}: {error}", path.display()))
+    Ok(fs::remove_file(&path).map_err(with_path(&path))?)
 }
 
 pub fn pods(node: &NodeInfo) -> BTreeSet<String> {
-    let pods = fs::read_dir(node.data_dir.join("pods"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    pods.map(|entry| entry.file_name().to_string_lossy().into_owned())
-        .filter(|uid| record_path(node, uid).exists())
+    files::list(&node.data_dir.join("pods"))
+        .filter(|dir| dir.join(RECORD_FILE).exists())
+        .filter_map(|dir| Some(dir.file_name()?.to_string_lossy().into_owned()))
         .collect()
 }
 
@@ -179,13 +194,12 @@ fn record_path(node: &NodeInfo, pod_uid: &str) -> PathBuf {
 }
 
 fn read(node: &NodeInfo, pod_uid: &str) -> Vec<PreparedClaim> {
-    let text = fs::read(record_path(node, pod_uid)).unwrap_or_default();
-    serde_json::from_slice(&text).unwrap_or_default()
+    files::read_json(&record_path(node, pod_uid)).unwrap_or_default()
 }
 
-fn write(node: &NodeInfo, pod_uid: &str, prepared: &[PreparedClaim]) -> Result<(), String> {
+fn write(node: &NodeInfo, pod_uid: &str, prepared: &[PreparedClaim]) -> Result<(), Error> {
     let path = record_path(node, pod_uid);
-    let text = serde_json::to_vec(prepared).unwrap_or_default();
+    let text = serde_json::to_vec(prepared).expect("strings and lists can be serialized");
     let written = fs::create_dir_all(node.pod_dir(pod_uid)).and_then(|()| fs::write(&path, text));
-    written.map_err(|error| format!("{}: {error}", path.display()))
+    Ok(written.map_err(with_path(&path))?)
 }

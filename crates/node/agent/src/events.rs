@@ -99,10 +99,6 @@ impl EventRecorder {
             "lastTimestamp": rfc3339(seen.last_ms),
             "count": seen.count,
         });
-        self.send(&event);
-    }
-
-    fn send(&self, event: &Value) {
         self.outbox.put_event(Bytes::from(event.to_string()));
     }
 
@@ -162,14 +158,8 @@ mod tests {
             recorder.warning(&Pod::default(), None, "BackOff", "again");
         }
         let sent = outbox.take().unwrap().events_json;
-        let counts: Vec<u64> = sent
-            .iter()
-            .map(|json| {
-                serde_json::from_slice::<Value>(json).unwrap()["count"]
-                    .as_u64()
-                    .unwrap()
-            })
-            .collect();
+        let parse = |json: &Bytes| serde_json::from_slice::<Value>(json).unwrap();
+        let counts: Vec<_> = sent.iter().map(|it| parse(it)["count"].take()).collect();
         assert_eq!(counts, [1, 2, 4, 8]);
     }
 

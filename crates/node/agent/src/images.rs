@@ -58,15 +58,13 @@ impl ImageManager {
             reference,
             parts,
         };
-        let policy = container
-            .image_pull_policy
-            .as_deref()
-            .unwrap_or("IfNotPresent");
-        let local = self
-            .runtime
-            .image(reference)
-            .await
-            .map_err(|error| self.inspect_error(&error))?;
+        let policy = container.image_pull_policy.as_deref();
+        let local = self.runtime.image(reference).await;
+        let local = local.map_err(|error| ImageError {
+            reason: "ImageInspectError",
+            message: error.to_string(),
+            retry_ms: Some(self.node.now_ms() + 1000),
+        })?;
         if let Some(image) = &local {
             self.pulled.used(&self.node, reference, image);
         }
@@ -74,7 +72,7 @@ impl ImageManager {
             let (auths, _) = credentials::for_image(&self.node, &self.cache, pod, &request.parts);
             self.pulled.may_use(&self.node, reference, image, &auths)
         };
-        match (policy, local) {
+        match (policy.unwrap_or("IfNotPresent"), local) {
             ("IfNotPresent" | "Never", Some(image)) if may_use(&image) => {
                 let message = format!(
                     "Container image \"{reference}\" already present on machine and can be accessed by the pod"
@@ -142,21 +140,12 @@ impl ImageManager {
             let image = self.runtime.pull(reference, Some(&by.credentials)).await?;
             Ok::<_, RuntimeError>((image, by.secret.as_ref()))
         };
-        for identity in others {
-            if let Ok(pulled) = pull(identity).await {
+        for auth in others {
+            if let Ok(pulled) = pull(auth).await {
                 return Ok(pulled);
             }
         }
         pull(last).await
-    }
-
-    fn inspect_error(&self, error: &RuntimeError) -> ImageError {
-        let retry_ms = Some(self.node.now_ms() + 1000);
-        ImageError {
-            reason: "ImageInspectError",
-            message: error.to_string(),
-            retry_ms,
-        }
     }
 }
 
@@ -239,27 +228,21 @@ struct ImageRequest<'a> {
 
 impl ImageRequest<'_> {
     fn normal(&self, reason: &str, message: &str) {
-        let container = Some(self.container.name.as_str());
-        self.images
-            .events
-            .normal(self.pod, container, reason, message);
+        let (events, container) = (&self.images.events, Some(&*self.container.name));
+        events.normal(self.pod, container, reason, message);
     }
 
     fn warning(&self, reason: &str, message: &str) {
-        let container = Some(self.container.name.as_str());
-        self.images
-            .events
-            .warning(self.pod, container, reason, message);
+        let (events, container) = (&self.images.events, Some(&*self.container.name));
+        events.warning(self.pod, container, reason, message);
     }
 
     /// Pulls the image. If that fails, falls back to a `preloaded` image: one that was built or loaded locally may not be in any
     /// registry, and an image without a tag has the pull policy `Always` by default.
     async fn pull_or_use(&self, preloaded: Option<Image>) -> Result<Image, ImageError> {
         let (images, pod, reference) = (self.images, self.pod, self.reference);
-        if let Some(failure) = images
-            .pulls
-            .back_off(pod.uid(), reference, images.node.now_ms())
-        {
+        let now_ms = images.node.now_ms();
+        if let Some(failure) = images.pulls.back_off(pod.uid(), reference, now_ms) {
             let preloaded = self.use_preloaded(preloaded, &failure.reason);
             return preloaded.ok_or_else(|| self.backing_off(&failure));
         }
@@ -301,11 +284,11 @@ impl ImageRequest<'_> {
             .pull_serialized(reference, &auths, accepts_cached)
             .await?;
         images.pulls.succeeded(self.pod.uid(), reference);
-        let all_ms = images.node.now_ms().saturating_sub(requested_ms);
+        let total_ms = images.node.now_ms().saturating_sub(requested_ms);
         let message = format!(
             "Successfully pulled image \"{reference}\" in {} ({} including waiting). Image size: {} bytes.",
             duration(took_ms),
-            duration(all_ms),
+            duration(total_ms),
             image.size_bytes
         );
         self.normal("Pulled", &message);
@@ -318,10 +301,8 @@ impl ImageRequest<'_> {
         let message = format!("Failed to pull image \"{reference}\": {error}");
         self.warning("Failed", &message);
         self.warning("Failed", "Error: ErrImagePull");
-        let now_ms = images.node.now_ms();
-        images
-            .pulls
-            .failed(self.pod.uid(), reference, now_ms, &cause);
+        let (uid, now_ms) = (self.pod.uid(), images.node.now_ms());
+        images.pulls.failed(uid, reference, now_ms, &cause);
         ImageError {
             reason: "ErrImagePull",
             message: cause,

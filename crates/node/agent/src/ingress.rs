@@ -57,7 +57,7 @@ impl Ingress {
         self.serving.lock().clone()
     }
 
-    fn report(&self, is_true: bool, reason: &'static str, message: String) {
+    fn report(&self, (is_true, reason, message): (bool, &'static str, String)) {
         let serving = IngressCondition {
             is_true,
             reason,
@@ -98,15 +98,9 @@ impl Ingress {
         let Some(ports) = ports else {
             return;
         };
-        let nothing = || {
-            (
-                false,
-                "NothingToServe",
-                "there are no Ingresses or routes".to_owned(),
-            )
-        };
-        let (is_true, reason, message) = nothing();
-        self.report(is_true, reason, message);
+        let message = "there are no Ingresses or routes";
+        let nothing = || (false, "NothingToServe", message.to_owned());
+        self.report(nothing());
         let proxy = Proxy::default();
         let mut config = ProxyConfig::default();
         let mut ports = [(ports.http, false), (ports.https, true)].map(|(number, secure)| Port {
@@ -117,20 +111,13 @@ impl Ingress {
         let (mut stop, mut stopping) = watch::channel(());
         let mut is_waiting = false;
         loop {
-            let retry = async {
-                if is_waiting {
-                    tokio::time::sleep(RETRY).await
-                } else {
-                    std::future::pending().await
-                }
-            };
             tokio::select! {
                 () = self.changed.notified() => tokio::time::sleep(DEBOUNCE).await,
-                () = retry => {}
+                () = tokio::time::sleep(RETRY), if is_waiting => {}
                 () = stopped(&mut shutdown) => break,
             }
             config.update_proxy(&cache, &proxy);
-            let (is_true, reason, message) = if config.routes.is_empty() {
+            let condition = if config.routes.is_empty() {
                 if ports.iter().any(|port| port.server.is_some()) {
                     (stop, stopping) = watch::channel(());
                     ports.iter_mut().for_each(|port| port.server = None);
@@ -139,8 +126,8 @@ impl Ingress {
             } else {
                 open(&proxy, &mut ports, &stopping)
             };
-            is_waiting = reason == PORT_TAKEN;
-            self.report(is_true, reason, message);
+            is_waiting = condition.1 == PORT_TAKEN;
+            self.report(condition);
         }
         drop(stop);
         for server in ports.into_iter().filter_map(|port| port.server) {

@@ -16,6 +16,7 @@ mod csi;
 mod devices;
 mod error;
 mod events;
+mod files;
 pub mod hollow;
 mod http_api;
 mod images;

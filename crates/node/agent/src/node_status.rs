@@ -93,14 +93,14 @@ impl StatusReporter {
             last.ipv6 = self.network.node_ipv6();
             self.report(&config, &last);
         }
-        let mut halting = self.is_shutting_down.subscribe();
+        let mut shutdown = self.is_shutting_down.subscribe();
         let mut network = self.network.error.subscribe();
         for n_checks in 1_u64.. {
             tokio::select! {
                 () = tokio::time::sleep(PERIOD) => {}
                 () = self.ingress.reported.notified() => {}
                 () = self.csi.changed.notified() => {}
-                Ok(()) = halting.changed() => {}
+                Ok(()) = shutdown.changed() => {}
                 Ok(()) = network.changed() => {}
             }
             let images = (!n_checks.is_multiple_of(IMAGES_EVERY)).then(|| last.images.clone());
@@ -218,17 +218,15 @@ fn image(image: &Image) -> Value {
 }
 
 fn runtime_handlers(info: &Info) -> Vec<Value> {
-    info.runtimes
-        .iter()
-        .map(|name| {
-            let features = json!({
-                "recursiveReadOnlyMounts": info.recursive_read_only.contains(name),
-                // The engine maps users for all of its containers or for none.
-                "userNamespaces": false,
-            });
-            json!({"name": name, "features": features})
-        })
-        .collect()
+    let handler = |name: &String| {
+        let features = json!({
+            "recursiveReadOnlyMounts": info.recursive_read_only.contains(name),
+            // The engine maps users for all of its containers or for none.
+            "userNamespaces": false,
+        });
+        json!({"name": name, "features": features})
+    };
+    info.runtimes.iter().map(handler).collect()
 }
 
 /// Conditions; the server keeps the transition times of those that did not change.

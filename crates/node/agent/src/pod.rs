@@ -63,11 +63,11 @@ impl PodExt for Pod {
 
     fn target_container(&self, name: &str) -> Option<&str> {
         let mut all = self.spec().ephemeral_containers.iter().flatten();
-        let found = all.find(|it| it.name == name)?;
-        found
+        let name = all
+            .find(|it| it.name == name)?
             .target_container_name
-            .as_deref()
-            .filter(|it| !it.is_empty())
+            .as_deref();
+        name.filter(|name| !name.is_empty())
     }
 
     fn container(&self, name: &str) -> Option<&Container> {
@@ -85,26 +85,17 @@ impl PodExt for Pod {
 
     fn used_volumes(&self) -> Vec<&Volume> {
         let spec = self.spec();
-        let lasting = self
-            .init_containers()
-            .iter()
-            .chain(&spec.containers)
-            .map(|it| (&it.volume_mounts, &it.volume_devices));
-        let ephemerals = spec
-            .ephemeral_containers
-            .iter()
-            .flatten()
-            .map(|it| (&it.volume_mounts, &it.volume_devices));
+        let lasting = self.init_containers().iter().chain(&spec.containers);
+        let lasting = lasting.map(|it| (&it.volume_mounts, &it.volume_devices));
+        let ephemeral = spec.ephemeral_containers.iter().flatten();
+        let ephemeral = ephemeral.map(|it| (&it.volume_mounts, &it.volume_devices));
         let mut used = BTreeSet::new();
-        for (mounts, devices) in lasting.chain(ephemerals) {
+        for (mounts, devices) in lasting.chain(ephemeral) {
             used.extend(mounts.iter().flatten().map(|mount| &mount.name));
             used.extend(devices.iter().flatten().map(|device| &device.name));
         }
-        spec.volumes
-            .iter()
-            .flatten()
-            .filter(|volume| used.contains(&volume.name))
-            .collect()
+        let volumes = spec.volumes.iter().flatten();
+        volumes.filter(|it| used.contains(&it.name)).collect()
     }
 
     fn on_host_network(&self) -> bool {
@@ -126,6 +117,11 @@ impl PodExt for Pod {
     }
 }
 
+/// The pod as the kubelet names it in messages.
+pub fn log_name(pod: &Pod) -> String {
+    format!("{}_{}({})", pod.name(), pod.namespace(), pod.uid())
+}
+
 /// `Guaranteed`, `Burstable` or `BestEffort`.
 pub fn qos_class(pod: &Pod) -> &'static str {
     kontiki_kinds::core::pod::qos_class(pod.spec())
@@ -144,11 +140,7 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
 
 fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a str> {
-    pod.metadata
-        .annotations
-        .as_ref()?
-        .get(name)
-        .map(String::as_str)
+    Some(pod.metadata.annotations.as_ref()?.get(name)?)
 }
 
 /// The uid of the static pod that a mirror pod represents.

@@ -27,7 +27,7 @@ use crate::pod::{PodExt as _, is_critical, is_static, static_pod_uid};
 use crate::pods::admission::{Rejection, is_new, pods_to_preempt};
 use crate::pods::worker::mailbox::{Eviction, Mailbox};
 use crate::pods::worker::{Worker, WorkerDeps};
-use crate::volumes::{claims, dirs as pod_folder};
+use crate::volumes::{claims, dirs};
 use crate::{csi, devices};
 
 /// Interval at which all containers are listed, in case engine events were lost.
@@ -53,10 +53,9 @@ struct WorkerHandle {
 impl Drop for PodManager {
     fn drop(&mut self) {
         // The agent stops, but containers continue to run.
-        self.workers
-            .get_mut()
-            .values()
-            .for_each(|entry| entry.task.abort());
+        for entry in self.workers.get_mut().values() {
+            entry.task.abort();
+        }
     }
 }
 
@@ -69,9 +68,9 @@ impl PodManager {
     }
 
     /// Starts, updates and stops workers after an assignment.
-    pub fn assigned(&self, touched: ChangedResources) {
+    pub fn assigned(&self, changed: ChangedResources) {
         let mut workers = self.workers.lock();
-        if touched.pods {
+        if changed.pods {
             let desired = self.deps.cache.desired_pods();
             for (uid, entry) in workers.iter_mut() {
                 if !desired.contains_key(uid) {
@@ -99,22 +98,20 @@ impl PodManager {
             }
             METRICS.agent_pods.set(workers.len() as u64);
         }
-        if touched.volumes {
+        if changed.volumes {
             let gone = self.deps.cache.take_deleted_volumes();
             gone.iter()
                 .for_each(|volume| claims::remove(&self.deps.node, volume));
         }
-        if touched.config {
+        if changed.config {
             workers.values().for_each(|entry| entry.mailbox.config());
         }
     }
 
     fn assign(&self, workers: &mut BTreeMap<String, WorkerHandle>, uid: String, pod: Arc<Pod>) {
         // A static pod whose manifest was removed and restored has the same uid. It starts again after it has terminated.
-        if workers
-            .get(&uid)
-            .is_some_and(|entry| entry.was_removed && entry.task.is_finished())
-        {
+        let has_ended = |entry: &WorkerHandle| entry.was_removed && entry.task.is_finished();
+        if workers.get(&uid).is_some_and(has_ended) {
             workers.remove(&uid);
         }
         if let Some(entry) = workers.get_mut(&uid) {
@@ -152,13 +149,7 @@ impl PodManager {
         }
         let others: Vec<Arc<Pod>> = workers
             .values()
-            .filter(|entry| {
-                !entry.is_evicted
-                    && self
-                        .deps
-                        .admitter
-                        .is_admitted(entry.pod.metadata.uid.as_deref())
-            })
+            .filter(|entry| !entry.is_evicted && self.deps.admitter.is_admitted(entry.pod.uid()))
             .map(|entry| Arc::clone(&entry.pod))
             .collect();
         for victim in pods_to_preempt(pod, &others, &shortfalls).unwrap_or_default() {
@@ -184,21 +175,14 @@ impl PodManager {
 
     fn spawn_worker(&self, pod: Arc<Pod>, rejection: Option<Rejection>) -> WorkerHandle {
         let mailbox = Arc::new(Mailbox::default());
-        let mut worker = Box::new(Worker::new(
-            Arc::clone(&self.deps),
-            Arc::clone(&mailbox),
-            Arc::clone(&pod),
-        ));
+        let deps = Arc::clone(&self.deps);
+        let mut worker = Box::new(Worker::new(deps.clone(), mailbox.clone(), pod.clone()));
         // A critical pod may have been admitted with the resources of pods that are still terminating.
         let must_wait = rejection.is_none() && is_critical(&pod) && is_new(&pod);
         if let Some(rejection) = rejection {
             worker.reject(rejection);
         }
-        let (deps, worker_mailbox, assigned) = (
-            Arc::clone(&self.deps),
-            Arc::clone(&mailbox),
-            Arc::clone(&pod),
-        );
+        let (worker_mailbox, assigned) = (Arc::clone(&mailbox), Arc::clone(&pod));
         let task = spawn(TaskKind::PodWorker, async move {
             if must_wait {
                 tokio::select! {
@@ -229,14 +213,13 @@ impl PodManager {
     /// The admitted pods that have not terminated.
     pub fn active(&self) -> Vec<Arc<Pod>> {
         let workers = self.workers.lock();
-        let active = workers.values().filter(|entry| {
-            !entry.task.is_finished()
-                && self
-                    .deps
-                    .admitter
-                    .is_admitted(entry.pod.metadata.uid.as_deref())
-        });
-        active.map(|entry| Arc::clone(&entry.pod)).collect()
+        workers
+            .values()
+            .filter(|entry| {
+                !entry.task.is_finished() && self.deps.admitter.is_admitted(entry.pod.uid())
+            })
+            .map(|entry| Arc::clone(&entry.pod))
+            .collect()
     }
 
     /// Whether an evicted pod is still terminating, or its files are still being removed.
@@ -254,12 +237,8 @@ impl PodManager {
 
     /// Removes this node's containers that belong to no assigned pod. Must only be called after a complete assignment.
     pub async fn sweep(&self) -> Result<(), RuntimeError> {
-        let found = self
-            .deps
-            .runtime
-            .list(self.deps.node.label_selector())
-            .await?;
-        for container in found {
+        let selector = self.deps.node.label_selector();
+        for container in self.deps.runtime.list(selector).await? {
             if let Some(uid) = container.labels.get(labels::POD_UID) {
                 self.remove_orphan(uid, &container.labels);
             }
@@ -297,10 +276,8 @@ impl PodManager {
     fn release_orphan_networks(&self) {
         let workers = self.workers.lock();
         for uid in self.deps.network.pod_network.held() {
-            if workers
-                .get(&uid)
-                .is_none_or(|entry| entry.task.is_finished())
-            {
+            let worker = workers.get(&uid);
+            if worker.is_none_or(|entry| entry.task.is_finished()) {
                 self.deps.network.pod_network.release(&uid);
             }
         }
@@ -316,7 +293,7 @@ impl PodManager {
         for entry in entries.into_iter().flatten().flatten() {
             let uid = entry.file_name().to_string_lossy().into_owned();
             if !workers.contains_key(&uid)
-                && let Err(error) = pod_folder::remove(&entry.path())
+                && let Err(error) = dirs::remove(&entry.path())
             {
                 tracing::warn!(%error, pod = uid, "failed to remove a pod's directory");
             }
@@ -326,12 +303,8 @@ impl PodManager {
     /// Forwards the engine's events to the workers until the agent stops.
     pub async fn forward_engine_events(self: Arc<Self>) {
         loop {
-            match self
-                .deps
-                .runtime
-                .events(self.deps.node.label_selector())
-                .await
-            {
+            let selector = self.deps.node.label_selector();
+            match self.deps.runtime.events(selector).await {
                 Ok(mut events) => {
                     // Catch up on what happened before the stream was open.
                     self.relist();
@@ -369,12 +342,8 @@ impl PodManager {
 
     fn relist(&self) {
         let workers = self.workers.lock();
-        workers
-            .values()
-            .filter(|entry| !entry.task.is_finished())
-            .for_each(|entry| {
-                entry.mailbox.relist();
-            });
+        let running = workers.values().filter(|entry| !entry.task.is_finished());
+        running.for_each(|entry| entry.mailbox.relist());
     }
 }
 
@@ -407,7 +376,7 @@ pub async fn remove_everything(deps: &WorkerDeps) -> Result<(), RuntimeError> {
     if deps.node.writes_files {
         csi::forget_all(&deps.node, &deps.volumes.csi)
             .map_err(|error| RuntimeError::Refused(error.to_string()))?;
-        let removed = pod_folder::remove(&dir);
+        let removed = dirs::remove(&dir);
         removed.map_err(|error| RuntimeError::Refused(error.to_string()))?;
     }
     Ok(())

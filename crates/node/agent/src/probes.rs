@@ -7,10 +7,12 @@ mod grpc;
 mod http;
 mod tls;
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::Runtime;
@@ -26,6 +28,43 @@ const STARTUP_PERIOD: Duration = Duration::from_secs(1);
 /// The time that a process gets to open its port before the first readiness probe.
 const READINESS_DELAY: Duration = Duration::from_millis(100);
 
+/// Why a probe or a lifecycle hook failed. The texts appear in events, and follow the kubelet's.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("command timed out or no answer after {}s", .0.as_secs())]
+    Timeout(Duration),
+    #[error("{output}")]
+    CommandFailed { output: String },
+    #[error("couldn't find port: {0:?}")]
+    UnknownPort(IntOrString),
+    #[error("dial tcp {address}: connect: {}", check::describe(.source))]
+    Dial { address: String, source: io::Error },
+    #[error("{0}: {1}")]
+    InvalidUrl(String, #[source] url::ParseError),
+    #[error("Get \"{0}\": {1}")]
+    Get(url::Url, #[source] Box<Error>),
+    #[error("HTTP probe failed with statuscode: {0}")]
+    HttpStatus(u16),
+    #[error("Get \"{0}\": stopped after {max} redirects", max = http::MAX_REDIRECTS)]
+    TooManyRedirects(url::Url),
+    #[error("malformed HTTP response")]
+    MalformedResponse,
+    #[error("tls: {0}")]
+    Tls(#[source] io::Error),
+    #[error("error: failed to connect service {0:?}: {1}")]
+    GrpcConnect(String, #[source] tonic::transport::Error),
+    #[error("service unhealthy (responded with {0:?})")]
+    NotServing(&'static str),
+    #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {}", .0.message())]
+    HealthUnimplemented(#[source] tonic::Status),
+    #[error("error: health rpc failed: {}", .0.message())]
+    HealthRpc(#[source] tonic::Status),
+    #[error(transparent)]
+    Runtime(#[from] kontiki_runtime::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProbeKind {
     /// Whether the container has started. The other probes wait for it.
@@ -37,19 +76,7 @@ pub enum ProbeKind {
 }
 
 impl ProbeKind {
-    pub const ALL: [ProbeKind; 3] = [
-        ProbeKind::Startup,
-        ProbeKind::Readiness,
-        ProbeKind::Liveness,
-    ];
-
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            ProbeKind::Startup => "Startup",
-            ProbeKind::Readiness => "Readiness",
-            ProbeKind::Liveness => "Liveness",
-        }
-    }
+    pub const ALL: [Self; 3] = [Self::Startup, Self::Readiness, Self::Liveness];
 
     pub fn probe(self, container: &Container) -> Option<&Probe> {
         match self {
@@ -101,25 +128,16 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
     let delay = first_check(kind, seconds(probe.initial_delay_seconds, 0), period);
     tokio::time::sleep(delay.saturating_sub(age())).await;
 
-    let mut is_success = if target.was_ready { Some(true) } else { None };
-    let (mut n_consecutive, mut last) = (0, None);
+    let mut is_success = target.was_ready.then_some(true);
+    let (mut streak, mut last) = (0, None);
     loop {
         let result = tokio::time::timeout(timeout, check::probe_once(&target, &probe)).await;
-        let outcome = result.unwrap_or_else(|_| {
-            Err(format!(
-                "command timed out or no answer after {}s",
-                timeout.as_secs()
-            ))
-        });
+        let outcome = result.unwrap_or(Err(Error::Timeout(timeout)));
         let ok = outcome.is_ok();
-        n_consecutive = if last == Some(ok) {
-            n_consecutive + 1
-        } else {
-            1
-        };
+        streak = if last == Some(ok) { streak + 1 } else { 1 };
         last = Some(ok);
         report(&target, kind, outcome);
-        if n_consecutive >= if ok { successes } else { failures } && is_success != Some(ok) {
+        if streak >= if ok { successes } else { failures } && is_success != Some(ok) {
             is_success = Some(ok);
             let container_id = target.container_id.clone();
             mailbox.verdict(ProbeResult {
@@ -143,19 +161,18 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
 }
 
 /// Records an Event if a probe has failed or returned a warning.
-fn report(target: &ProbeTarget, kind: ProbeKind, outcome: Result<Option<String>, String>) {
+fn report(target: &ProbeTarget, kind: ProbeKind, outcome: Result<Option<String>, Error>) {
     let (reason, what, message) = match outcome {
         Ok(None) => return,
         Ok(Some(warning)) => ("ProbeWarning", "probe warning", warning),
-        Err(message) => {
+        Err(error) => {
             METRICS.agent_probe_failures_total.inc();
-            ("Unhealthy", "probe failed", message)
+            ("Unhealthy", "probe failed", error.to_string())
         }
     };
-    let text = format!("{} {what}: {message}", kind.as_str());
+    let text = format!("{kind:?} {what}: {message}");
     let name = Some(target.container.name.as_str());
-    let events = &target.events;
-    events.warning(&target.pod, name, reason, &text);
+    target.events.warning(&target.pod, name, reason, &text);
 }
 
 /// The time between the start of a container and its first probe.

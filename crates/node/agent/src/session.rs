@@ -186,10 +186,8 @@ impl SessionRunner<'_> {
 
     /// Handles the server's messages, and sends heartbeats and statuses, until the session ends.
     async fn exchange(&mut self, mut link: Link) -> Result<Infallible, SessionEnd> {
-        let (outbox, random) = (
-            Arc::clone(&self.deps.outbox),
-            Arc::clone(&self.deps.node.random),
-        );
+        let outbox = Arc::clone(&self.deps.outbox);
+        let random = Arc::clone(&self.deps.node.random);
         let mut next_heartbeat = link::jittered(self.heartbeat_period, random.as_ref());
         let mut flush_at: Option<Instant> = None;
         let mut quiet_at = Instant::now();
@@ -260,24 +258,22 @@ impl SessionRunner<'_> {
     }
 
     fn assigned(&mut self, AssignmentUpdate { complete, changes }: AssignmentUpdate) {
-        let touched = self.deps.cache.apply(complete, changes);
-        self.pods.assigned(touched);
-        if touched.services
-            && let Some(digest) = services::authorities(&self.deps.cache)
-            && self
-                .deps
-                .tokens
-                .set_ca_digest(digest, &self.deps.cache, &self.config.tls)
+        let changed = self.deps.cache.apply(complete, changes);
+        self.pods.assigned(changed);
+        let SessionDeps { cache, tokens, .. } = &self.deps;
+        if changed.services
+            && let Some(digest) = services::authorities(cache)
+            && tokens.set_ca_digest(digest, cache, &self.config.tls)
         {
             self.pods.assigned(ChangedResources {
                 config: true,
                 ..ChangedResources::default()
             });
         }
-        if touched.services || touched.nodes || touched.pods {
+        if changed.services || changed.nodes || changed.pods {
             self.network_changed.notify_one();
         }
-        if touched.services || touched.routes {
+        if changed.services || changed.routes {
             self.deps.ingress.changed.notify_one();
         }
         if complete {

@@ -123,19 +123,18 @@ fn compare(before: &Usage, usage: &mut Usage) {
         .map(|container| (container.id.as_str(), container.used))
         .collect();
     for container in &mut usage.containers {
-        // A new container has used all of its CPU time since the previous sample.
+        // A container without a previous sample is assumed to have used all of its CPU time in the last second.
         let before = existing.get(container.id.as_str()).copied();
         let before = before.unwrap_or(CpuMemoryUsage {
-            at_ms: before_ms(usage.node.at_ms, container.used.at_ms),
+            at_ms: usage
+                .node
+                .at_ms
+                .min(container.used.at_ms)
+                .saturating_sub(1000),
             ..CpuMemoryUsage::default()
         });
         container.used.cpu_nano_cores = rate(before, container.used);
     }
-}
-
-/// The assumed start of a container that has no previous sample: one second ago.
-fn before_ms(node_ms: u64, own_ms: u64) -> u64 {
-    node_ms.min(own_ms).saturating_sub(1000)
 }
 
 fn rate(before: CpuMemoryUsage, after: CpuMemoryUsage) -> Option<u64> {
@@ -146,15 +145,15 @@ fn rate(before: CpuMemoryUsage, after: CpuMemoryUsage) -> Option<u64> {
 
 async fn measure(node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
     let found = runtime.list(node.label_selector()).await?;
-    let running = found.into_iter().filter(|line| line.running);
-    let samples = running.map(|line| async move {
-        let found = runtime.inspect(&line.id).await.ok()?;
+    let running = found.into_iter().filter(|summary| summary.running);
+    let samples = running.map(|summary| async move {
+        let found = runtime.inspect(&summary.id).await.ok()?;
         let is_pause =
-            line.labels.get(labels::CONTAINER).map(String::as_str) == Some(labels::PAUSE);
+            summary.labels.get(labels::CONTAINER).map(String::as_str) == Some(labels::PAUSE);
         if is_pause {
             return Some(Sample::Pod(sent(&found)));
         }
-        let stats = runtime.stats(&line.id).await.ok()?;
+        let stats = runtime.stats(&summary.id).await.ok()?;
         Some(Sample::Container(used(node, found, stats)))
     });
     // Containers that exit meanwhile are skipped.
@@ -168,11 +167,8 @@ async fn measure(node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
             Sample::Pod(pod) => pods.extend(pod),
         }
     }
-    containers.sort_by(|a, b| {
-        let key =
-            |it: &ContainerUsage| (it.namespace.clone(), it.pod.clone(), it.container.clone());
-        key(a).cmp(&key(b))
-    });
+    containers
+        .sort_by_cached_key(|it| (it.namespace.clone(), it.pod.clone(), it.container.clone()));
     pods.sort_by(|a, b| (&a.namespace, &a.pod).cmp(&(&b.namespace, &b.pod)));
     let total = machine::memory_bytes("MemTotal");
     let used = CpuMemoryUsage {
@@ -273,11 +269,8 @@ mod tests {
             &[("a", 1_000_000_000), ("b", 1), ("new", 500_000_000)],
         );
         compare(&before, &mut after);
-        let rates: Vec<_> = after
-            .containers
-            .iter()
-            .map(|it| it.used.cpu_nano_cores.unwrap())
-            .collect();
+        let containers = after.containers.iter();
+        let rates: Vec<_> = containers.flat_map(|it| it.used.cpu_nano_cores).collect();
         assert_eq!(rates, [500_000_000, 0, 500_000_000]);
         assert_eq!(after.node.cpu_nano_cores, Some(1_000_000_000));
         assert_eq!(rate(used(5, 0), used(5, 9)), None);

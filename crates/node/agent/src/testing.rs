@@ -1,12 +1,15 @@
 //! An agent over the fake runtime, for unit tests.
 
+use std::ops::Deref;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use kontiki_base::clock::{ManualClock, SharedClock};
 use kontiki_base::random::SeededRandom;
 use kontiki_network::hollow::Hollow;
+use kontiki_proto::node::AssignmentChange;
 use kontiki_runtime::fake::{Fake, once_ends};
+use serde_json::Value;
 
 use crate::components::Components;
 use crate::config::{Capacity, Thresholds};
@@ -59,4 +62,38 @@ pub fn agent_in(data_dir: Option<PathBuf>) -> Components {
     let clock: SharedClock = ManualClock::at(EPOCH_MS);
     let runtime = Fake::new(Arc::clone(&clock), once_ends);
     components(node_info(clock, data_dir), &runtime, Hollow::default())
+}
+
+/// The assignment of an object to the node.
+pub fn change(resource: &str, ns: &str, name: &str, uid: &str, object: &Value) -> AssignmentChange {
+    AssignmentChange {
+        resource: resource.into(),
+        namespace: ns.into(),
+        name: name.into(),
+        uid: uid.into(),
+        revision: 1,
+        object_json: object.to_string().into(),
+    }
+}
+
+/// The path of an empty directory that is removed on drop.
+pub struct TempDir {
+    path: PathBuf,
+    _guard: tempfile::TempDir,
+}
+
+impl TempDir {
+    pub fn new() -> Self {
+        let _guard = tempfile::tempdir().unwrap();
+        let path = _guard.path().to_owned();
+        Self { path, _guard }
+    }
+}
+
+impl Deref for TempDir {
+    type Target = PathBuf;
+
+    fn deref(&self) -> &PathBuf {
+        &self.path
+    }
 }

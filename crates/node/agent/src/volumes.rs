@@ -4,6 +4,7 @@ pub(crate) mod atomic_writer;
 pub(crate) mod claims;
 pub(crate) mod dirs;
 pub(crate) mod empty_dir;
+mod error;
 pub(crate) mod host_path;
 pub(crate) mod image_volume;
 pub(crate) mod nfs;
@@ -17,6 +18,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
+pub use self::error::{Error, VolumeError};
 use super::containers::downward_api::PodAddresses;
 use super::pod::PodExt as _;
 use crate::cache::ObjectCache;
@@ -37,11 +39,11 @@ pub struct VolumeManager {
 
 impl VolumeManager {
     /// Creates or updates all volumes that a pod uses, even if one of them fails. Returns the first error.
-    pub fn ensure(&self, pod: &Pod, addresses: &PodAddresses) -> Result<(), String> {
+    pub fn ensure(&self, pod: &Pod, addresses: &PodAddresses) -> Result<(), VolumeError> {
         let mut all = Ok(());
         for volume in pod.used_volumes() {
-            let to_message = |error: String| format!("volume \"{}\" : {error}", volume.name);
-            all = all.and(self.ensure_one(pod, addresses, volume).map_err(to_message));
+            let ensured = self.ensure_one(pod, addresses, volume);
+            all = all.and(ensured.map_err(|error| VolumeError::new(&volume.name, error)));
         }
         all
     }
@@ -51,7 +53,7 @@ impl VolumeManager {
         pod: &Pod,
         addresses: &PodAddresses,
         volume: &Volume,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let root = volume_dir(&self.node, pod, &volume.name);
         let group = pod.fs_group();
         if let Some(source) = &volume.empty_dir {
@@ -60,8 +62,8 @@ impl VolumeManager {
         if let Some(host) = &volume.host_path {
             return host_path::ensure(&host.path, host.type_.as_deref().unwrap_or(""));
         }
-        let is_of_driver = csi::name(&self.cache, pod, volume).is_some();
-        if volume.image.is_some() || is_of_driver || nfs::is_nfs(&self.cache, pod, volume) {
+        let is_csi = csi::name(&self.cache, pod, volume).is_some();
+        if volume.image.is_some() || is_csi || nfs::is_nfs(&self.cache, pod, volume) {
             // These are mounted by an earlier, asynchronous step.
             return Ok(());
         }
@@ -69,17 +71,12 @@ impl VolumeManager {
             return claims::ensure(&self.node, &self.cache, pod, &claim);
         }
         let files = projected::files(self, pod, addresses, volume)?;
-        let files = files.ok_or("this kind of volume is not supported")?;
         // A volume that is already on disk stays there, because containers have mounted it.
         let is_secret = volume.secret.is_some() || volume.projected.is_some();
-        let is_new = !atomic_writer::has_written(&root);
-        let placed = if is_secret && is_new {
-            empty_dir::in_memory(&self.node, &root)
-        } else {
-            Ok(())
-        };
-        let written = placed.and_then(|()| atomic_writer::write(&root, &files, group));
-        written.map_err(|error| error.to_string())
+        if is_secret && !atomic_writer::has_written(&root) {
+            empty_dir::in_memory(&self.node, &root)?;
+        }
+        Ok(atomic_writer::write(&root, &files, group)?)
     }
 
     /// The host path of a volume.

@@ -8,10 +8,11 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
+use ipnet::IpNet;
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, Rule, To};
 
 use crate::services::rules::Rules;
-use crate::{Address, Cidr, short_hash};
+use crate::{Address, short_hash};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Isolation {
@@ -32,14 +33,6 @@ enum Direction {
 }
 
 impl Direction {
-    /// The nftables map from a pod's address to its chain.
-    const fn map(self) -> &'static str {
-        match self {
-            Direction::In => "isolated_in",
-            Direction::Out => "isolated_out",
-        }
-    }
-
     const fn as_str(self) -> &'static str {
         match self {
             Direction::In => "in",
@@ -80,11 +73,11 @@ pub fn rules<A: Address>(
             let id = format!("{}/{}", isolation.name, direction.as_str());
             let chain = format!("policy_{}", short_hash(&id, 12));
             let named = |protocol: &str, name: &str| -> Vec<(A, u16)> {
-                let of_pod = |(ip, ports): &(A, &NamedPorts)| {
+                let endpoint = |(ip, ports): &(A, &NamedPorts)| {
                     let port = ports.iter().find(|it| it.0 == protocol && it.1 == name)?;
                     Some((*ip, port.2))
                 };
-                pods.iter().filter_map(of_pod).collect()
+                pods.iter().filter_map(endpoint).collect()
             };
             let mut lines = Vec::new();
             for (idx, rule) in desired.iter().enumerate() {
@@ -101,15 +94,10 @@ pub fn rules<A: Address>(
             }
         }
     }
-    for ((word, ip), mut lines) in by_pod {
+    for ((direction, ip), mut lines) in by_pod {
         lines.push("drop".to_owned());
-        let chain = format!("{word}_{}", ip.dashed().replace('-', "_"));
-        let direction = if word == Direction::In.as_str() {
-            Direction::In
-        } else {
-            Direction::Out
-        };
-        let key = (direction.map().into(), ip.to_string());
+        let chain = format!("{direction}_{}", ip.dashed().replace('-', "_"));
+        let key = (format!("isolated_{direction}").into(), ip.to_string());
         rules.elements.insert(key, format!("goto {chain}"));
         rules.chains.insert(chain, lines);
     }
@@ -138,13 +126,13 @@ fn peers<A: Address>(
         }
         conditions.push(format!("{side} @{set} "));
     }
-    for (block, except) in blocks {
-        // Skip prefixes of the other family.
-        let Ok(block) = block.parse::<Cidr<A>>() else {
-            continue;
-        };
-        let except = except.iter().filter_map(|it| it.parse::<Cidr<A>>().ok());
-        let except: Vec<String> = except.map(|it| it.to_string()).collect();
+    let blocks = blocks
+        .iter()
+        .filter_map(|(cidr, except)| parse_block(cidr, except));
+    let is_same_family = |net: &IpNet| net.max_prefix_len() == A::BITS;
+    for (block, except) in blocks.filter(|(block, _)| is_same_family(block)) {
+        let except = except.into_iter().filter(is_same_family);
+        let except: Vec<String> = except.map(|net| net.to_string()).collect();
         conditions.push(if except.is_empty() {
             format!("{side} {block} ")
         } else {
@@ -152,6 +140,18 @@ fn peers<A: Address>(
         });
     }
     conditions
+}
+
+/// Parses an `ipBlock`. If any of its prefixes is invalid, the whole block is dropped, so that it never allows too much.
+fn parse_block(cidr: &str, except: &[String]) -> Option<(IpNet, Vec<IpNet>)> {
+    let parse = |text: &str| {
+        let net = text.parse::<IpNet>();
+        if let Err(error) = &net {
+            tracing::warn!(%error, cidr = text, "ignoring an ipBlock of a NetworkPolicy");
+        }
+        Some(net.ok()?.trunc())
+    };
+    parse(cidr).zip(except.iter().map(|text| parse(text)).collect())
 }
 
 /// Alternative conditions on the port.
@@ -164,29 +164,27 @@ fn ports<A: Address>(
         return vec![String::new()];
     };
     let condition = |Port { protocol, to }: &Port| {
-        let word = match protocol.as_str() {
+        let keyword = match protocol.as_str() {
             "TCP" => "tcp",
             "UDP" => "udp",
             "SCTP" => "sctp",
             _ => return None,
         };
-        let at = |places: Vec<(A, u16)>| {
-            let places = places.iter();
-            let places: Vec<String> = places.map(|(ip, port)| format!("{ip} . {port}")).collect();
-            let places = places.join(", ");
-            let ip = A::NFT_FAMILY;
-            (!places.is_empty()).then(|| format!("{ip} daddr . {word} dport {{ {places} }} "))
+        let to_endpoints = |endpoints: Vec<(A, u16)>| {
+            let pairs = endpoints.iter().map(|(ip, port)| format!("{ip} . {port}"));
+            let (ip, pairs) = (A::NFT_FAMILY, pairs.collect::<Vec<_>>().join(", "));
+            (!pairs.is_empty()).then(|| format!("{ip} daddr . {keyword} dport {{ {pairs} }} "))
         };
         match to {
-            To::Any => Some(format!("meta l4proto {word} ")),
-            To::Range(first, last) if first < last => Some(format!("{word} dport {first}-{last} ")),
-            To::Range(port, _) => Some(format!("{word} dport {port} ")),
-            To::Named(name) => at(named(protocol, name)),
-            To::At(places) => {
-                let places = places.iter();
-                at(places
-                    .filter_map(|(ip, port)| Some((peer(*ip)?, *port)))
-                    .collect())
+            To::Any => Some(format!("meta l4proto {keyword} ")),
+            To::Range(first, last) if first < last => {
+                Some(format!("{keyword} dport {first}-{last} "))
+            }
+            To::Range(port, _) => Some(format!("{keyword} dport {port} ")),
+            To::Named(name) => to_endpoints(named(protocol, name)),
+            To::At(endpoints) => {
+                let translate = |&(ip, port): &(Ipv4Addr, u16)| Some((peer(ip)?, port));
+                to_endpoints(endpoints.iter().filter_map(translate).collect())
             }
         }
     };
@@ -202,7 +200,10 @@ mod tests {
         let web = Rule {
             peers: Some(Peers {
                 pods: vec![Ipv4Addr::new(10, 244, 2, 7)],
-                blocks: vec![("10.0.0.0/8".into(), vec!["10.1.0.0/16".into()])],
+                blocks: vec![
+                    ("10.0.0.0/8".into(), vec!["10.1.0.0/16".into()]),
+                    ("11.0.0.0/8".into(), vec!["invalid".into()]),
+                ],
             }),
             ports: Some(vec![
                 Port {

@@ -84,18 +84,13 @@ impl Docker {
             ..ListContainersOptions::default()
         };
         let client = self.client(CALL_TIMEOUT).await?;
-        let found = client
-            .list_containers(Some(options))
-            .await
-            .map_err(convert_error)?;
-        Ok(found
-            .into_iter()
-            .map(|line| Summary {
-                id: line.id.unwrap_or_default(),
-                labels: line.labels.unwrap_or_default().into_iter().collect(),
-                running: line.state == Some(ContainerSummaryStateEnum::RUNNING),
-            })
-            .collect())
+        let found = client.list_containers(Some(options)).await?;
+        let summaries = found.into_iter().map(|line| Summary {
+            id: line.id.unwrap_or_default(),
+            labels: line.labels.unwrap_or_default().into_iter().collect(),
+            running: line.state == Some(ContainerSummaryStateEnum::RUNNING),
+        });
+        Ok(summaries.collect())
     }
 
     async fn exec_inner(&self, id: &str, argv: &[String]) -> Result<ExecResult> {
@@ -106,26 +101,20 @@ impl Docker {
             cmd: Some(argv.to_vec()),
             ..ExecConfig::default()
         };
-        let exec = client
-            .create_exec(id, config)
-            .await
-            .map_err(convert_error)?
-            .id;
+        let exec = client.create_exec(id, config).await?.id;
         let mut guard = KillOnDrop::new(client.clone().with_timeout(CALL_TIMEOUT), exec.clone());
         let mut buffer = Vec::new();
-        if let StartExecResults::Attached { mut output, .. } = client
-            .start_exec(&exec, None)
-            .await
-            .map_err(convert_error)?
+        if let StartExecResults::Attached { mut output, .. } =
+            client.start_exec(&exec, None).await?
         {
-            while let Some(chunk) = output.try_next().await.map_err(convert_error)? {
+            while let Some(chunk) = output.try_next().await? {
                 let max_bytes = EXEC_OUTPUT_BYTES - buffer.len();
                 let bytes = chunk.into_bytes();
                 buffer.extend_from_slice(&bytes[..bytes.len().min(max_bytes)]);
             }
         }
         guard.has_ended = true;
-        let ended = client.inspect_exec(&exec).await.map_err(convert_error)?;
+        let ended = client.inspect_exec(&exec).await?;
         Ok(ExecResult {
             code: ended.exit_code.unwrap_or(-1) as i32,
             output: String::from_utf8_lossy(&buffer).into_owned(),
@@ -133,13 +122,8 @@ impl Docker {
     }
 
     async fn image_inner(&self, reference: &str) -> Result<Option<Image>> {
-        match self
-            .client(CALL_TIMEOUT)
-            .await?
-            .inspect_image(reference)
-            .await
-            .map_err(convert_error)
-        {
+        let client = self.client(CALL_TIMEOUT).await?;
+        match client.inspect_image(reference).await.map_err(Error::from) {
             Ok(found) => Ok(Some(convert::image(found))),
             Err(Error::NotFound(_)) => Ok(None),
             Err(error) => Err(error),
@@ -159,7 +143,7 @@ impl Docker {
         // Errors of a pull arrive in the progress stream, so read it to its end.
         let credentials = credentials.map(docker_credentials);
         let mut progress = std::pin::pin!(client.create_image(Some(options), None, credentials));
-        while progress.try_next().await.map_err(convert_error)?.is_some() {}
+        while progress.try_next().await?.is_some() {}
         let pulled = self.image_inner(reference).await?;
         pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
     }
@@ -179,13 +163,8 @@ fn docker_credentials(credentials: &Credentials) -> DockerCredentials {
 impl Runtime for Docker {
     fn info(&self) -> BoxFuture<'_, Result<Info>> {
         async move {
-            let info = self
-                .client(CALL_TIMEOUT)
-                .await?
-                .info()
-                .await
-                .map_err(convert_error)?;
-            Ok(convert::info(info))
+            let client = self.client(CALL_TIMEOUT).await?;
+            Ok(convert::info(client.info().await?))
         }
         .boxed()
     }
@@ -197,12 +176,8 @@ impl Runtime for Docker {
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>> {
         async move {
             let client = self.client(CALL_TIMEOUT).await?;
-            Ok(convert::container(
-                client
-                    .inspect_container(id, None)
-                    .await
-                    .map_err(convert_error)?,
-            ))
+            let found = client.inspect_container(id, None).await?;
+            Ok(convert::container(found))
         }
         .boxed()
     }
@@ -215,22 +190,15 @@ impl Runtime for Docker {
             };
             let client = self.client(CALL_TIMEOUT).await?;
             let body = create::body(spec);
-            Ok(client
-                .create_container(Some(options), body)
-                .await
-                .map_err(convert_error)?
-                .id)
+            Ok(client.create_container(Some(options), body).await?.id)
         }
         .boxed()
     }
 
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
         async move {
-            self.client(CALL_TIMEOUT)
-                .await?
-                .start_container(id, None)
-                .await
-                .map_err(convert_error)
+            let client = self.client(CALL_TIMEOUT).await?;
+            Ok(client.start_container(id, None).await?)
         }
         .boxed()
     }
@@ -242,8 +210,8 @@ impl Runtime for Docker {
     ) -> BoxFuture<'a, Result<()>> {
         async move {
             let client = self.client(CALL_TIMEOUT).await?;
-            let updated = client.update_container(id, create::update(resources)).await;
-            updated.map_err(convert_error)
+            let body = create::update(resources);
+            Ok(client.update_container(id, body).await?)
         }
         .boxed()
     }
@@ -254,12 +222,7 @@ impl Runtime for Docker {
                 signal: signal.to_owned(),
             };
             let client = self.client(CALL_TIMEOUT).await?;
-            ignore_gone(
-                client
-                    .kill_container(id, Some(options))
-                    .await
-                    .map_err(convert_error),
-            )
+            ignore_gone(client.kill_container(id, Some(options)).await)
         }
         .boxed()
     }
@@ -272,12 +235,7 @@ impl Runtime for Docker {
                 link: false,
             };
             let client = self.client(CALL_TIMEOUT).await?;
-            ignore_gone(
-                client
-                    .remove_container(id, Some(options))
-                    .await
-                    .map_err(convert_error),
-            )
+            ignore_gone(client.remove_container(id, Some(options)).await)
         }
         .boxed()
     }
@@ -318,7 +276,7 @@ impl Runtime for Docker {
             };
             let client = self.client(CALL_TIMEOUT).await?;
             let mut answers = std::pin::pin!(client.stats(id, Some(options)));
-            let answer = answers.try_next().await.map_err(convert_error)?;
+            let answer = answers.try_next().await?;
             Ok(convert::stats(&answer.unwrap_or_default()))
         }
         .boxed()
@@ -328,8 +286,7 @@ impl Runtime for Docker {
         async move {
             let options = InspectContainerOptions { size: true };
             let client = self.client(CALL_TIMEOUT).await?;
-            let found = client.inspect_container(id, Some(options)).await;
-            let found = found.map_err(convert_error)?;
+            let found = client.inspect_container(id, Some(options)).await?;
             let log = found.log_path.and_then(|path| std::fs::metadata(path).ok());
             Ok(Disk {
                 root_bytes: found.size_rw.unwrap_or(0).max(0) as u64,
@@ -358,10 +315,7 @@ impl Runtime for Docker {
             };
             let client = self.client(STREAM_TIMEOUT).await?;
             let lines = client.logs(id, Some(options));
-            Ok(lines
-                .map_ok(|chunk| chunk.into_bytes())
-                .map_err(convert_error)
-                .boxed())
+            Ok(lines.map_ok(|chunk| chunk.into_bytes()).err_into().boxed())
         }
         .boxed()
     }
@@ -396,12 +350,8 @@ impl Runtime for Docker {
     fn images(&self) -> BoxFuture<'_, Result<Vec<Image>>> {
         async move {
             let client = self.client(CALL_TIMEOUT).await?;
-            let found = client.list_images(None::<ListImagesOptions>).await;
-            Ok(found
-                .map_err(convert_error)?
-                .into_iter()
-                .map(convert::listed)
-                .collect())
+            let found = client.list_images(None::<ListImagesOptions>).await?;
+            Ok(found.into_iter().map(convert::listed).collect())
         }
         .boxed()
     }
@@ -410,12 +360,11 @@ impl Runtime for Docker {
         async move {
             let client = self.client(CALL_TIMEOUT).await?;
             // Checked each time, because the engine may have been upgraded.
-            let version = client.version().await.map_err(convert_error)?;
+            let version = client.version().await?;
             if convert::mounts_images(&version.api_version.unwrap_or_default()) {
                 return Ok(None);
             }
-            let found = client.inspect_image(id).await;
-            convert::layers(found.map_err(convert_error)?).map(Some)
+            convert::layers(client.inspect_image(id).await?).map(Some)
         }
         .boxed()
     }
@@ -438,7 +387,7 @@ impl Runtime for Docker {
             let body = bollard::body_try_stream(archive);
             let mut progress = std::pin::pin!(client.import_image(options, body, None));
             let mut loaded = Vec::new();
-            while let Some(response) = progress.try_next().await.map_err(convert_error)? {
+            while let Some(response) = progress.try_next().await? {
                 loaded.extend(response.stream.as_deref().and_then(convert::loaded));
             }
             Ok(loaded)
@@ -464,14 +413,7 @@ impl Runtime for Docker {
         async move {
             let client = self.client(CALL_TIMEOUT).await?;
             let options = None::<bollard::query_parameters::RemoveImageOptions>;
-            match client
-                .remove_image(reference, options, None)
-                .await
-                .map_err(convert_error)
-            {
-                Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => Ok(()),
-                Err(error) => Err(error),
-            }
+            ignore_gone(client.remove_image(reference, options, None).await)
         }
         .boxed()
     }
@@ -495,31 +437,30 @@ fn with_tag(reference: &str) -> String {
     }
 }
 
-/// Treats a container that is already gone or stopped as success.
-fn ignore_gone(result: Result<()>) -> Result<()> {
-    match result {
-        Err(Error::NotFound(_) | Error::Conflict(_)) => Ok(()),
-        other => other,
+/// Treats a container or image that is already gone, stopped or in use as success.
+fn ignore_gone<T>(result: std::result::Result<T, bollard::errors::Error>) -> Result<()> {
+    match result.map_err(Error::from) {
+        Ok(_) | Err(Error::NotFound(_) | Error::Conflict(_)) => Ok(()),
+        Err(error) => Err(error),
     }
 }
 
-fn convert_error(error: bollard::errors::Error) -> Error {
-    use bollard::errors::Error as Bollard;
-    match error {
-        Bollard::DockerResponseServerError {
-            status_code: 304, ..
-        } => Error::Conflict("the container is already in that state".into()),
-        Bollard::DockerResponseServerError {
-            status_code: 404,
-            message,
-        } => Error::NotFound(message),
-        Bollard::DockerResponseServerError {
-            status_code: 409,
-            message,
-        } => Error::Conflict(message),
-        Bollard::DockerResponseServerError { message, .. } => Error::Refused(message),
-        Bollard::DockerStreamError { error } => Error::Refused(error),
-        other => Error::Unreachable(other.to_string()),
+impl From<bollard::errors::Error> for Error {
+    fn from(error: bollard::errors::Error) -> Self {
+        use bollard::errors::Error as Bollard;
+        match error {
+            Bollard::DockerResponseServerError {
+                status_code,
+                message,
+            } => match status_code {
+                304 => Self::Conflict("the container is already in that state".into()),
+                404 => Self::NotFound(message),
+                409 => Self::Conflict(message),
+                _ => Self::Refused(message),
+            },
+            Bollard::DockerStreamError { error } => Self::Refused(error),
+            other => Self::Unreachable(other.to_string()),
+        }
     }
 }
 

@@ -1,14 +1,13 @@
 //! Translates a container's requests and limits into CPU shares, quotas and OOM scores (upstream `MilliCPUToShares`,
 //! `MilliCPUToQuota`, `GetContainerOOMScoreAdjust`).
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_apimachinery::quantity;
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_runtime::ContainerResources;
 
+use super::Error;
 use crate::machine;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, has_critical_priority, qos_class};
@@ -18,56 +17,46 @@ const GUARANTEED: i64 = -997;
 /// The OOM score of the pause container, without which its pod cannot continue.
 const PAUSE: i64 = -998;
 
-type Amounts = BTreeMap<String, Quantity>;
-type Read = fn(&str) -> Result<i128, quantity::Error>;
+type Parse = fn(&str) -> Result<i128, quantity::Error>;
+
+fn request_of<'a>(resources: &'a Option<ResourceRequirements>, name: &str) -> Option<&'a Quantity> {
+    resources.as_ref()?.requests.as_ref()?.get(name)
+}
+
+pub fn limit_of<'a>(
+    resources: &'a Option<ResourceRequirements>,
+    name: &str,
+) -> Option<&'a Quantity> {
+    resources.as_ref()?.limits.as_ref()?.get(name)
+}
 
 /// A container's request. Containers without one split what is left of the pod-level request equally.
-fn request(pod: &Pod, container: &Container, name: &str, read: Read) -> Result<i128, String> {
-    let parse = |amounts: Option<&Amounts>| {
-        let amount = amounts.and_then(|amounts| amounts.get(name));
-        let amount = amount.map(|amount| read(&amount.0)).transpose();
-        amount.map_err(|error| error.to_string())
-    };
-    let own = |container: &Container| {
-        let resources = container.resources.as_ref();
-        let request = parse(resources.and_then(|it| it.requests.as_ref()))?;
-        let limit = parse(resources.and_then(|it| it.limits.as_ref()))?;
-        Ok::<_, String>(request.or(limit))
+fn request(pod: &Pod, container: &Container, name: &str, parse: Parse) -> Result<i128, Error> {
+    let own = |Container { resources, .. }: &Container| {
+        let amount = request_of(resources, name).or(limit_of(resources, name));
+        amount.map(|amount| parse(&amount.0)).transpose()
     };
     if let Some(amount) = own(container)? {
         return Ok(amount);
     }
-    let pod_level = pod.spec().resources.as_ref();
-    let Some(pod_level) = parse(pod_level.and_then(|it| it.requests.as_ref()))? else {
+    let Some(pod_level) = request_of(&pod.spec().resources, name) else {
         return Ok(0);
     };
-    let (mut requested, mut n_without_request) = (0, 0);
+    let (mut left, mut sharers) = (parse(&pod_level.0)?, 0);
     for other in &pod.spec().containers {
         match own(other)? {
-            Some(amount) => requested += amount,
-            None => n_without_request += 1,
+            Some(amount) => left -= amount,
+            None => sharers += 1,
         }
     }
-    Ok((pod_level - requested).max(0) / n_without_request.max(1))
+    Ok(left.max(0) / sharers.max(1))
 }
 
 /// Translates requests into weights and limits into quotas. Pod-level limits apply to containers without their own.
-pub fn compute(pod: &Pod, container: &Container) -> Result<ContainerResources, String> {
-    let own = container
-        .resources
-        .as_ref()
-        .and_then(|it| it.limits.as_ref());
-    let pod_level = pod
-        .spec()
-        .resources
-        .as_ref()
-        .and_then(|it| it.limits.as_ref());
-    let limit = |name: &str, read: Read| {
-        let limit = own
-            .and_then(|limits| limits.get(name))
-            .or_else(|| pod_level?.get(name));
-        let limit = limit.map(|limit| read(&limit.0)).transpose();
-        limit.map_err(|error| error.to_string())
+pub fn compute(pod: &Pod, container: &Container) -> Result<ContainerResources, Error> {
+    let limit = |name: &str, parse: Parse| {
+        let limit = limit_of(&container.resources, name).or(limit_of(&pod.spec().resources, name));
+        limit.map(|limit| parse(&limit.0)).transpose()
     };
     let weight = request(pod, container, "cpu", cpu_milli)?;
     Ok(ContainerResources {
@@ -119,12 +108,8 @@ mod tests {
         let limits = |resources: serde_json::Value| {
             let container = json!({"name": "c", "resources": resources});
             let container = serde_json::from_value(container).unwrap();
-            let resources = compute(&Pod::default(), &container).unwrap();
-            (
-                resources.cpu_shares,
-                resources.cpu_quota_us,
-                resources.memory_bytes,
-            )
+            let got = compute(&Pod::default(), &container).unwrap();
+            (got.cpu_shares, got.cpu_quota_us, got.memory_bytes)
         };
         assert_eq!(limits(json!({})), (Some(2), None, None));
         let both =
@@ -145,11 +130,11 @@ mod tests {
             ],
         }});
         let pod: Pod = serde_json::from_value(pod).unwrap();
-        let of = |idx: usize| {
+        let computed = |idx: usize| {
             let resources = compute(&pod, &pod.spec().containers[idx]).unwrap();
             (resources.cpu_shares, resources.memory_bytes)
         };
-        assert_eq!(of(0), (Some(512), Some(1 << 20)));
-        assert_eq!(of(1), (Some(256), Some(64 << 20)));
+        assert_eq!(computed(0), (Some(512), Some(1 << 20)));
+        assert_eq!(computed(1), (Some(256), Some(64 << 20)));
     }
 }

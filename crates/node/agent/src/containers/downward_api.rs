@@ -1,48 +1,59 @@
 //! The downward API: a pod's fields and a container's resources as text.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceFieldSelector};
-use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
+use kontiki_apimachinery::quantity::{self, cpu_milli, memory_bytes};
 
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, entries};
 
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("invalid subscript in field path {0:?}")]
+    InvalidSubscript(String),
+    #[error("unsupported fieldPath: {0}")]
+    UnsupportedField(String),
+    #[error("unsupported container resource : {0}")]
+    UnsupportedResource(String),
+    #[error(transparent)]
+    Quantity(#[from] quantity::Error),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodAddresses {
-    /// The pod's address, empty before it has one.
-    pub pod_ip: String,
-    pub host_ip: String,
-    /// Empty if the pod has no IPv6 address.
-    pub pod_ipv6: String,
-    /// Empty if the node has no IPv6 address.
-    pub host_ipv6: String,
+    pub pod_ip: Option<Ipv4Addr>,
+    pub pod_ipv6: Option<Ipv6Addr>,
+    pub host_ip: Ipv4Addr,
+    pub host_ipv6: Option<Ipv6Addr>,
 }
 
 impl PodAddresses {
-    pub fn pod_ips(&self) -> impl Iterator<Item = &String> {
-        [&self.pod_ip, &self.pod_ipv6]
-            .into_iter()
-            .filter(|ip| !ip.is_empty())
+    /// The pod's IPv4 address as the downward API and probes use it: empty while there is none.
+    pub fn pod_ip_text(&self) -> String {
+        self.pod_ip.map(|ip| ip.to_string()).unwrap_or_default()
     }
 
-    pub fn host_ips(&self) -> impl Iterator<Item = &String> {
-        [&self.host_ip, &self.host_ipv6]
-            .into_iter()
-            .filter(|ip| !ip.is_empty())
+    pub fn pod_ips(&self) -> impl Iterator<Item = IpAddr> {
+        let ipv4 = self.pod_ip.map(IpAddr::V4);
+        ipv4.into_iter().chain(self.pod_ipv6.map(IpAddr::V6))
+    }
+
+    pub fn host_ips(&self) -> impl Iterator<Item = IpAddr> {
+        std::iter::once(self.host_ip.into()).chain(self.host_ipv6.map(IpAddr::V6))
     }
 }
 
-pub fn field(pod: &Pod, addresses: &PodAddresses, path: &str) -> Result<String, String> {
+pub fn field(pod: &Pod, addresses: &PodAddresses, path: &str) -> Result<String, Error> {
     let meta = &pod.metadata;
     if let Some((map, key)) = subscript(path) {
         let map = match map {
             "metadata.labels" => meta.labels.as_ref(),
             "metadata.annotations" => meta.annotations.as_ref(),
-            _ => return Err(format!("invalid subscript in field path {path:?}")),
+            _ => return Err(Error::InvalidSubscript(path.to_owned())),
         };
-        return Ok(map
-            .and_then(|map| map.get(key))
-            .cloned()
-            .unwrap_or_default());
+        let value = map.and_then(|map| map.get(key));
+        return Ok(value.cloned().unwrap_or_default());
     }
     Ok(match path {
         "metadata.name" => pod.name().to_owned(),
@@ -52,23 +63,21 @@ pub fn field(pod: &Pod, addresses: &PodAddresses, path: &str) -> Result<String, 
         "metadata.annotations" => lines(entries(meta.annotations.as_ref())),
         "spec.nodeName" => pod.spec().node_name.clone().unwrap_or_default(),
         "spec.serviceAccountName" => pod.spec().service_account_name.clone().unwrap_or_default(),
-        "status.hostIP" => addresses.host_ip.clone(),
+        "status.hostIP" => addresses.host_ip.to_string(),
         "status.hostIPs" => joined(addresses.host_ips()),
-        "status.podIP" => addresses.pod_ip.clone(),
+        "status.podIP" => addresses.pod_ip_text(),
         "status.podIPs" => joined(addresses.pod_ips()),
-        _ => return Err(format!("unsupported fieldPath: {path}")),
+        _ => return Err(Error::UnsupportedField(path.to_owned())),
     })
 }
 
-fn joined<'a>(ips: impl Iterator<Item = &'a String>) -> String {
-    let ips: Vec<&str> = ips.map(String::as_str).collect();
-    ips.join(",")
+fn joined(ips: impl Iterator<Item = IpAddr>) -> String {
+    ips.map(|ip| ip.to_string()).collect::<Vec<_>>().join(",")
 }
 
 /// Splits `metadata.labels['app']` into the map and the key.
 fn subscript(path: &str) -> Option<(&str, &str)> {
-    let (map, key) = path.strip_suffix("']")?.split_once("['")?;
-    Some((map, key))
+    path.strip_suffix("']")?.split_once("['")
 }
 
 /// Formats a map as the `key="value"` lines of a downward API file.
@@ -83,27 +92,20 @@ pub fn resource(
     node: &NodeInfo,
     container: &Container,
     selector: &ResourceFieldSelector,
-) -> Result<String, String> {
+) -> Result<String, Error> {
     let resources = container.resources.clone().unwrap_or_default();
     let (kind, name) = selector.resource.split_once('.').unwrap_or(("", ""));
-    let from = match kind {
+    let amounts = match kind {
         "limits" => resources.limits,
         "requests" => resources.requests,
-        _ => {
-            let resource = &selector.resource;
-            return Err(format!("unsupported container resource : {resource}"));
-        }
+        _ => return Err(Error::UnsupportedResource(selector.resource.clone())),
     };
-    let text = from
-        .and_then(|map| map.get(name).cloned())
-        .map(|quantity| quantity.0);
     let allocatable = &node.allocatable;
-    let to_error = |error: kontiki_apimachinery::quantity::Error| error.to_string();
     let is_limit = kind == "limits";
-    let amount = match (name, text) {
-        ("cpu", Some(text)) => cpu_milli(&text).map_err(to_error)?,
+    let amount = match (name, amounts.unwrap_or_default().get(name)) {
+        ("cpu", Some(amount)) => cpu_milli(&amount.0)?,
         ("cpu", None) if is_limit => i128::from(allocatable.cpu_milli),
-        (_, Some(text)) => memory_bytes(&text).map_err(to_error)? * 1000,
+        (_, Some(amount)) => memory_bytes(&amount.0)? * 1000,
         ("memory", None) if is_limit => i128::from(allocatable.memory_bytes) * 1000,
         ("ephemeral-storage", None) if is_limit => {
             i128::from(allocatable.ephemeral_storage_bytes) * 1000
@@ -112,7 +114,7 @@ pub fn resource(
     };
     let divisor = match selector.divisor.as_ref().map(|divisor| divisor.0.as_str()) {
         None | Some("" | "0") => 1000,
-        Some(text) => cpu_milli(text).map_err(to_error)?.max(1),
+        Some(text) => cpu_milli(text)?.max(1),
     };
     Ok(((amount + divisor - 1) / divisor).to_string())
 }
@@ -129,10 +131,10 @@ mod tests {
         }))
         .unwrap();
         let addresses = PodAddresses {
-            pod_ip: "10.1.1.1".into(),
-            host_ip: "192.0.2.1".into(),
-            pod_ipv6: "fd00::2".into(),
-            ..PodAddresses::default()
+            pod_ip: Some([10, 1, 1, 1].into()),
+            pod_ipv6: "fd00::2".parse().ok(),
+            host_ip: [192, 0, 2, 1].into(),
+            host_ipv6: None,
         };
         let get = |path| field(&pod, &addresses, path);
         assert_eq!(get("status.podIP").unwrap(), "10.1.1.1");
@@ -140,7 +142,6 @@ mod tests {
         assert_eq!(get("status.hostIPs").unwrap(), "192.0.2.1");
         assert_eq!(get("metadata.labels['app']").unwrap(), "web");
         assert_eq!(get("metadata.labels").unwrap(), "app=\"web\"\nv=\"1\"");
-        assert_eq!(get("status.podIP").unwrap(), "10.1.1.1");
         assert_eq!(get("metadata.annotations['x']").unwrap(), "");
         assert!(get("spec.nonsense").is_err());
     }

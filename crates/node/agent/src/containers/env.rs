@@ -1,48 +1,45 @@
 //! A container's environment: sources, precedence and `$(VAR)` expansion as upstream has them.
 
-mod file;
+pub(super) mod file;
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Secret, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Service};
 use kontiki_base::resources;
 
+use super::Error;
 use super::downward_api::{PodAddresses, field, resource};
 use crate::cache::ObjectCache;
 use crate::node::NodeInfo;
-use crate::pod::{PodExt as _, entries};
+use crate::pod::PodExt as _;
 
-/// Builds a container's environment. An error is the message of an event.
+type Variables = BTreeMap<String, String>;
+
 pub fn build(
     node: &NodeInfo,
     cache: &ObjectCache,
     pod: &Pod,
     container: &Container,
     addresses: &PodAddresses,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<Variables, Error> {
     let services = service_variables(cache, pod);
     let mut result = BTreeMap::new();
     for source in container.env_from.iter().flatten() {
         let prefix = source.prefix.clone().unwrap_or_default();
+        let mut imported = Variables::new();
         if let Some(reference) = &source.config_map_ref {
-            let map = config_map(cache, pod, &reference.name);
-            let Some(map) = present(map, reference.optional, "configmap", &reference.name)? else {
+            let Some(data) = config_map(cache, pod, &reference.name, reference.optional)? else {
                 continue;
             };
-            for (key, value) in entries(map.data.as_ref()) {
-                result.insert(format!("{prefix}{key}"), value.clone());
-            }
+            imported = data;
         }
         if let Some(reference) = &source.secret_ref {
-            let secret = secret(cache, pod, &reference.name);
-            let Some(secret) = present(secret, reference.optional, "secret", &reference.name)?
-            else {
-                continue;
-            };
-            for (key, value) in entries(secret.data.as_ref()) {
-                let value = String::from_utf8_lossy(&value.0).into_owned();
-                result.insert(format!("{prefix}{key}"), value);
-            }
+            imported.extend(
+                secret(cache, pod, &reference.name, reference.optional)?.unwrap_or_default(),
+            );
+        }
+        for (key, value) in imported {
+            result.insert(format!("{prefix}{key}"), value);
         }
     }
     for variable in container.env.iter().flatten() {
@@ -72,42 +69,24 @@ fn from_source(
     container: &Container,
     addresses: &PodAddresses,
     source: &EnvVarSource,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     if let Some(reference) = &source.field_ref {
-        return field(pod, addresses, &reference.field_path).map(Some);
+        return Ok(Some(field(pod, addresses, &reference.field_path)?));
     }
     if let Some(reference) = &source.resource_field_ref {
-        let of = reference
-            .container_name
-            .as_deref()
-            .and_then(|name| pod.container(name));
-        return resource(node, of.unwrap_or(container), reference).map(Some);
+        let name = reference.container_name.as_deref();
+        let named = name.and_then(|name| pod.container(name));
+        return Ok(Some(resource(node, named.unwrap_or(container), reference)?));
     }
     if let Some(reference) = &source.config_map_key_ref {
-        let map = config_map(cache, pod, &reference.name);
-        let Some(map) = present(map, reference.optional, "configmap", &reference.name)? else {
-            return Ok(None);
-        };
-        let value = map
-            .data
-            .as_ref()
-            .and_then(|data| data.get(&reference.key))
-            .cloned();
+        let data = config_map(cache, pod, &reference.name, reference.optional)?;
         let object = format!("ConfigMap {}/{}", pod.namespace(), reference.name);
-        return key(value, reference.optional, &reference.key, &object);
+        return select(data, reference.optional, &reference.key, object);
     }
     if let Some(reference) = &source.secret_key_ref {
-        let secret = secret(cache, pod, &reference.name);
-        let Some(secret) = present(secret, reference.optional, "secret", &reference.name)? else {
-            return Ok(None);
-        };
-        let bytes = secret
-            .data
-            .as_ref()
-            .and_then(|data| data.get(&reference.key));
-        let value = bytes.map(|bytes| String::from_utf8_lossy(&bytes.0).into_owned());
+        let data = secret(cache, pod, &reference.name, reference.optional)?;
         let object = format!("Secret {}/{}", pod.namespace(), reference.name);
-        return key(value, reference.optional, &reference.key, &object);
+        return select(data, reference.optional, &reference.key, object);
     }
     if let Some(reference) = source.file_key_ref.as_ref().filter(|_| node.writes_files) {
         return file::value(node, pod, reference);
@@ -115,37 +94,44 @@ fn from_source(
     Ok(None)
 }
 
-fn config_map(cache: &ObjectCache, pod: &Pod, name: &str) -> Option<ConfigMap> {
-    cache.get(resources::CONFIG_MAPS, pod.namespace(), name)
-}
-
-fn secret(cache: &ObjectCache, pod: &Pod, name: &str) -> Option<Secret> {
-    cache.get(resources::SECRETS, pod.namespace(), name)
-}
-
-fn present<T>(
-    found: Option<T>,
-    optional: Option<bool>,
-    kind: &str,
+/// The data of a ConfigMap; `None` if it is optional and missing.
+fn config_map(
+    cache: &ObjectCache,
+    pod: &Pod,
     name: &str,
-) -> Result<Option<T>, String> {
-    match found {
-        Some(found) => Ok(Some(found)),
-        None if optional == Some(true) => Ok(None),
-        None => Err(format!("{kind} \"{name}\" not found")),
-    }
+    optional: Option<bool>,
+) -> Result<Option<Variables>, Error> {
+    let found: Option<ConfigMap> = cache.get(resources::CONFIG_MAPS, pod.namespace(), name);
+    let data = found.map(|found| found.data.unwrap_or_default());
+    require(data, optional, Error::NotFound("configmap", name.into()))
 }
 
-fn key(
-    value: Option<String>,
+/// The data of a Secret; `None` if it is optional and missing.
+fn secret(
+    cache: &ObjectCache,
+    pod: &Pod,
+    name: &str,
+    optional: Option<bool>,
+) -> Result<Option<Variables>, Error> {
+    let data = cache.secret_texts(pod.namespace(), name);
+    require(data, optional, Error::NotFound("secret", name.into()))
+}
+
+fn select(
+    data: Option<Variables>,
     optional: Option<bool>,
     key: &str,
-    object: &str,
-) -> Result<Option<String>, String> {
-    match value {
-        Some(value) => Ok(Some(value)),
-        None if optional == Some(true) => Ok(None),
-        None => Err(format!("couldn't find key {key} in {object}")),
+    object: String,
+) -> Result<Option<String>, Error> {
+    let value = data.and_then(|mut data| data.remove(key));
+    let key = key.to_owned();
+    require(value, optional, Error::MissingKey { key, object })
+}
+
+fn require<T>(found: Option<T>, optional: Option<bool>, error: Error) -> Result<Option<T>, Error> {
+    match found {
+        None if optional != Some(true) => Err(error),
+        found => Ok(found),
     }
 }
 
@@ -193,11 +179,8 @@ fn service_variables(cache: &ObjectCache, pod: &Pod) -> BTreeMap<String, String>
 
 fn add_service(variables: &mut BTreeMap<String, String>, name: &str, service: &Service) {
     let Some(spec) = &service.spec else { return };
-    let Some(ip) = spec
-        .cluster_ip
-        .as_deref()
-        .filter(|ip| !ip.is_empty() && *ip != "None")
-    else {
+    let cluster_ip = spec.cluster_ip.as_deref();
+    let Some(ip) = cluster_ip.filter(|ip| !ip.is_empty() && *ip != "None") else {
         return;
     };
     let prefix = name.replace('-', "_").to_ascii_uppercase();
@@ -205,11 +188,7 @@ fn add_service(variables: &mut BTreeMap<String, String>, name: &str, service: &S
         variables.insert(format!("{prefix}_{key}"), value);
     };
     for (idx, port) in spec.ports.iter().flatten().enumerate() {
-        let protocol = port
-            .protocol
-            .as_deref()
-            .unwrap_or("TCP")
-            .to_ascii_lowercase();
+        let protocol = port.protocol.as_deref().unwrap_or("TCP").to_lowercase();
         let url = format!("{protocol}://{ip}:{}", port.port);
         if idx == 0 {
             set("SERVICE_HOST".into(), ip.to_owned());

@@ -16,28 +16,31 @@ const SERVERS: usize = 3;
 const SEARCHES: usize = 32;
 const SEARCH_BYTES: usize = 2048;
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "failed to construct FQDN from pod hostname and cluster domain, FQDN {fqdn} is too long \
+     ({FULL_NAME_BYTES} characters is the max, {} characters requested)",
+    .fqdn.len()
+)]
+pub struct FqdnTooLong {
+    fqdn: String,
+}
+
 /// The pod's host name: that of its spec, or its name, cut to 63 characters.
 pub fn hostname(pod: &Pod) -> String {
     let spec = pod.spec();
     let configured = spec.hostname_override.as_ref().or(spec.hostname.as_ref());
     let name = configured.map_or_else(|| pod.name(), String::as_str);
-    let mut name: String = name.chars().take(63).collect();
-    while name.ends_with(['-', '.']) {
-        name.pop();
-    }
-    name
+    let name: String = name.chars().take(63).collect();
+    name.trim_end_matches(['-', '.']).to_owned()
 }
 
 /// The host name that the pod's processes see, which is the FQDN with `setHostnameAsFQDN`.
-pub fn effective_hostname(pod: &Pod, domain: &str) -> Result<String, String> {
+pub fn effective_hostname(pod: &Pod, domain: &str) -> Result<String, FqdnTooLong> {
     let wants_full = pod.spec().set_hostname_as_fqdn == Some(true);
     match full_name(pod, domain).filter(|_| wants_full) {
-        Some(full) if full.len() > FULL_NAME_BYTES => Err(format!(
-            "failed to construct FQDN from pod hostname and cluster domain, FQDN {full} is too long \
-             ({FULL_NAME_BYTES} characters is the max, {} characters requested)",
-            full.len()
-        )),
-        Some(full) => Ok(full),
+        Some(fqdn) if fqdn.len() > FULL_NAME_BYTES => Err(FqdnTooLong { fqdn }),
+        Some(fqdn) => Ok(fqdn),
         None => Ok(hostname(pod)),
     }
 }
@@ -47,16 +50,10 @@ fn full_name(pod: &Pod, domain: &str) -> Option<String> {
     if pod.spec().hostname_override.is_some() {
         return None;
     }
-    let subdomain = pod
-        .spec()
-        .subdomain
-        .as_deref()
-        .filter(|name| !name.is_empty())?;
-    Some(format!(
-        "{}.{subdomain}.{}.svc.{domain}",
-        hostname(pod),
-        pod.namespace()
-    ))
+    let subdomain = pod.spec().subdomain.as_deref();
+    let subdomain = subdomain.filter(|name| !name.is_empty())?;
+    let (host, namespace) = (hostname(pod), pod.namespace());
+    Some(format!("{host}.{subdomain}.{namespace}.svc.{domain}"))
 }
 
 /// The pod's `/etc/hosts`. On the host network, it is based on the machine's.
@@ -116,14 +113,10 @@ pub fn resolv_conf(
         other => other == "ClusterFirstWithHostNet",
     } && settings.dns.is_some();
 
-    let own = |word: &str| -> Vec<String> {
-        let line = host_file
-            .lines()
-            .map(str::split_whitespace)
-            .filter_map(|mut words| {
-                (words.next() == Some(word)).then(|| words.map(str::to_owned).collect::<Vec<_>>())
-            });
-        line.flatten().collect()
+    let host_values = |keyword: &str| -> Vec<String> {
+        let lines = host_file.lines().map(str::split_whitespace);
+        let values = lines.filter_map(|mut words| (words.next()? == keyword).then_some(words));
+        values.flatten().map(str::to_owned).collect()
     };
     let (mut servers, mut searches, mut options) = match policy {
         "None" => (Vec::new(), Vec::new(), Vec::new()),
@@ -134,14 +127,11 @@ pub fn resolv_conf(
                 format!("svc.{domain}"),
                 domain.clone(),
             ];
-            searches.extend(own("search"));
-            (
-                settings.dns.iter().map(ToString::to_string).collect(),
-                searches,
-                vec!["ndots:5".to_owned()],
-            )
+            searches.extend(host_values("search"));
+            let servers = settings.dns.iter().map(ToString::to_string).collect();
+            (servers, searches, vec!["ndots:5".to_owned()])
         }
-        _ => (own("nameserver"), own("search"), own("options")),
+        _ => ["nameserver", "search", "options"].map(host_values).into(),
     };
     if let Some(config) = &spec.dns_config {
         servers.extend(config.nameservers.iter().flatten().cloned());
@@ -149,12 +139,10 @@ pub fn resolv_conf(
         for option in config.options.iter().flatten() {
             let name = option.name.clone().unwrap_or_default();
             options.retain(|existing| existing.split(':').next() != Some(&name));
-            let value = option
-                .value
-                .as_ref()
-                .map(|value| format!(":{value}"))
-                .unwrap_or_default();
-            options.push(format!("{name}{value}"));
+            options.push(match &option.value {
+                Some(value) => format!("{name}:{value}"),
+                None => name,
+            });
         }
     }
     let omitted = apply_limits(&mut servers, &mut searches);
@@ -206,7 +194,7 @@ mod tests {
     use super::*;
 
     fn pod(spec: serde_json::Value) -> Pod {
-        serde_json::from_value(serde_json::json!({
+        serde_json::from_value(json!({
             "metadata": { "name": "web-0", "namespace": "shop" },
             "spec": spec,
         }))
@@ -221,16 +209,16 @@ mod tests {
             ..ClusterSettings::default()
         };
         let own = "nameserver 192.0.2.53\nsearch corp\n";
-        let first = pod(serde_json::json!({ "containers": [] }));
+        let first = pod(json!({ "containers": [] }));
         assert_eq!(
             resolv_conf(&first, &settings, own).0,
             "nameserver 10.96.0.10\n\
              search shop.svc.cluster.local svc.cluster.local cluster.local corp\n\
              options ndots:5\n"
         );
-        let host = pod(serde_json::json!({ "containers": [], "hostNetwork": true }));
+        let host = pod(json!({ "containers": [], "hostNetwork": true }));
         assert_eq!(resolv_conf(&host, &settings, own).0, own);
-        let none = pod(serde_json::json!({
+        let none = pod(json!({
             "containers": [],
             "dnsPolicy": "None",
             "dnsConfig": { "nameservers": ["1.1.1.1"], "options": [{ "name": "ndots", "value": "2" }] },
@@ -278,19 +266,21 @@ mod tests {
         let full = |hostname: &str| json!({"containers": [], "setHostnameAsFQDN": true, "subdomain": "db", "hostname": hostname});
         assert_eq!(name(json!({"containers": []})).unwrap(), "web-0");
         assert_eq!(name(full("a")).unwrap(), "a.db.shop.svc.cluster.local");
-        let error = name(full(&"a".repeat(50))).unwrap_err();
+        let error = name(full(&"a".repeat(50))).unwrap_err().to_string();
         assert!(error.contains("64 characters is the max"), "{error}");
     }
 
     #[test]
     fn hosts_file_has_the_pod_and_its_aliases() {
-        let pod = pod(serde_json::json!({
+        let pod = pod(json!({
             "containers": [], "subdomain": "db",
             "hostAliases": [{ "ip": "1.2.3.4", "hostnames": ["a", "b"] }],
         }));
         let addresses = PodAddresses {
-            pod_ip: "10.1.1.1".into(),
-            ..PodAddresses::default()
+            pod_ip: Some([10, 1, 1, 1].into()),
+            pod_ipv6: None,
+            host_ip: [192, 0, 2, 1].into(),
+            host_ipv6: None,
         };
         let text = hosts(&pod, &addresses, "cluster.local", "");
         assert!(

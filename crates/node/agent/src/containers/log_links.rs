@@ -17,6 +17,8 @@ use std::{fs, io};
 
 use kontiki_runtime::{Container, labels};
 
+use crate::files::list;
+
 /// The directory that log collectors watch.
 pub const ROOT: &str = "/var/log";
 const NAME_BYTES: usize = 255;
@@ -93,16 +95,16 @@ impl LogLinks {
         let Some(root) = &self.root else {
             return;
         };
-        for container in entries(&root.join("pods")).flat_map(|pod| entries(&pod)) {
+        for container in list(&root.join("pods")).flat_map(|pod| list(&pod)) {
             let mut has_removed = false;
-            for link in entries(&container).filter(|link| is_dangling(link)) {
+            for link in list(&container).filter(|link| is_dangling(link)) {
                 has_removed |= fs::remove_file(link).is_ok();
             }
             if has_removed {
                 remove_empty(container.ancestors().take(2));
             }
         }
-        for link in entries(&root.join("containers")).filter(|link| is_dangling(link)) {
+        for link in list(&root.join("containers")).filter(|link| is_dangling(link)) {
             let _ = fs::remove_file(link);
         }
     }
@@ -138,16 +140,12 @@ fn remove_empty<P: AsRef<Path>>(dirs: impl Iterator<Item = P>) {
     dirs.for_each(|dir| drop(fs::remove_dir(dir)));
 }
 
-fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    entries.map(|entry| entry.path())
-}
-
 #[cfg(test)]
 mod tests {
     use kontiki_runtime::{ContainerResources, ContainerState};
 
     use super::*;
+    use crate::testing::TempDir;
 
     fn container(uid: &str, attempt: &str, log: &Path) -> Container {
         let labels = [
@@ -175,7 +173,7 @@ mod tests {
     }
 
     fn names(dir: &Path) -> Vec<String> {
-        let names = entries(dir).map(|path| path.file_name().unwrap().to_owned());
+        let names = list(dir).map(|path| path.file_name().unwrap().to_owned());
         let mut names: Vec<_> = names.map(|name| name.into_string().unwrap()).collect();
         names.sort();
         names
@@ -183,9 +181,7 @@ mod tests {
 
     #[test]
     fn log_links_exist_until_the_container_is_removed() {
-        let root = std::env::temp_dir().join(format!("kontiki-log-links-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&root);
-        fs::create_dir_all(&root).unwrap();
+        let root = TempDir::new();
         let logs = ["a", "b", "c"].map(|name| root.join(name));
         logs.iter().for_each(|log| fs::write(log, "line").unwrap());
         let links = LogLinks::below(Some(root.clone()));
@@ -218,7 +214,6 @@ mod tests {
         fs::remove_file(&logs[2]).unwrap();
         links.clean();
         assert!(!by_name.exists() && !by_pod.exists());
-        fs::remove_dir_all(&root).unwrap();
     }
 
     #[test]

@@ -8,8 +8,9 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice};
 use kontiki_runtime::{ContainerSpec, Device, ImageMount, Mount, RecursiveReadOnly};
 
 use super::env::expand;
-use super::recursive_read_only;
 use super::spec::{message_file, message_path};
+use super::{Error, recursive_read_only};
+use crate::files::with_path;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::dirs::SUB_PATHS;
@@ -22,14 +23,11 @@ pub fn add_volumes(
     pod: &Pod,
     container: &Container,
     lookup: impl Fn(&str) -> Option<String> + Copy,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     for (idx, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = volume(pod, &mount.name)?;
         if claims::is_block(&volumes.cache, pod, volume) {
-            return Err(format!(
-                "volume {} has volumeMode Block, but is specified in volumeMounts",
-                mount.name
-            ));
+            return Err(Error::BlockVolumeMounted(mount.name.clone()));
         }
         let sub_path = match &mount.sub_path_expr {
             Some(expression) => expand(expression, lookup),
@@ -73,10 +71,9 @@ pub fn add_files(
     pod: &Pod,
     container: &Container,
     attempt: u32,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let message = message_file(node, pod, &container.name, attempt);
-    let created = create_message_file(&message);
-    created.map_err(|error| format!("{}: {error}", message.display()))?;
+    create_message_file(&message).map_err(with_path(&message))?;
     let etc = node.pod_dir(pod.uid()).join("etc");
     let hostname = (!pod.on_host_network()).then(|| (etc.join("hostname"), "/etc/hostname"));
     let files = [
@@ -112,15 +109,11 @@ pub fn block_devices(
     volumes: &VolumeManager,
     pod: &Pod,
     container: &Container,
-) -> Result<Vec<Device>, String> {
-    let volume_device = container.volume_devices.iter().flatten();
+) -> Result<Vec<Device>, Error> {
     let device = |volume_device: &VolumeDevice| {
         let volume = volume(pod, &volume_device.name)?;
         if !claims::is_block(&volumes.cache, pod, volume) {
-            return Err(format!(
-                "volume {} has volumeMode Filesystem, but is specified in volumeDevices",
-                volume_device.name
-            ));
+            return Err(Error::NotABlockVolume(volume_device.name.clone()));
         }
         Ok(Device {
             source: text(&volumes.source(pod, volume)),
@@ -128,14 +121,19 @@ pub fn block_devices(
             read_only: is_read_only_volume(volume),
         })
     };
-    volume_device.map(device).collect()
+    container
+        .volume_devices
+        .iter()
+        .flatten()
+        .map(device)
+        .collect()
 }
 
-fn volume<'a>(pod: &'a Pod, name: &str) -> Result<&'a Volume, String> {
+fn volume<'a>(pod: &'a Pod, name: &str) -> Result<&'a Volume, Error> {
     let mut volumes = pod.spec().volumes.iter().flatten();
     volumes
         .find(|volume| volume.name == name)
-        .ok_or_else(|| format!("no volume {name:?} in the pod"))
+        .ok_or_else(|| Error::UnknownVolume(name.to_owned()))
 }
 
 fn text(path: &Path) -> String {

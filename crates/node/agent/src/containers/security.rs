@@ -3,12 +3,13 @@
 use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::{
-    AppArmorProfile, Container, Pod, PodSecurityContext, SeccompProfile, SecurityContext,
+    Container, Pod, PodSecurityContext, SeccompProfile, SecurityContext,
 };
 use kontiki_runtime::{ContainerSpec, Image, Seccomp};
 
+use super::Error;
 use crate::node::NodeInfo;
-use crate::pod::PodExt as _;
+use crate::pod::{PodExt as _, log_name};
 
 const PROFILES: &str = "seccomp";
 
@@ -18,12 +19,12 @@ pub fn apply(
     pod: &Pod,
     container: &Container,
     image: &Image,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let own = container.security_context.clone().unwrap_or_default();
-    let of_pod = pod.spec().security_context.clone().unwrap_or_default();
-    spec.user = user(pod, &own, &of_pod, image, &container.name)?;
-    let groups = of_pod.supplemental_groups.iter().flatten();
-    let groups = groups.chain(&of_pod.fs_group);
+    let pod_level = pod.spec().security_context.clone().unwrap_or_default();
+    spec.user = user(pod, &own, &pod_level, image, &container.name)?;
+    let groups = pod_level.supplemental_groups.iter().flatten();
+    let groups = groups.chain(&pod_level.fs_group);
     spec.groups = groups.map(ToString::to_string).collect();
     let capabilities = own.capabilities.clone().unwrap_or_default();
     spec.privileged = own.privileged == Some(true);
@@ -31,73 +32,51 @@ pub fn apply(
     spec.cap_drop = capabilities.drop.unwrap_or_default();
     spec.read_only_root = own.read_only_root_filesystem == Some(true);
     spec.no_new_privileges = own.allow_privilege_escalation == Some(false);
-    spec.seccomp = seccomp(node, own.seccomp_profile.or(of_pod.seccomp_profile))?;
-    spec.apparmor = match own.app_armor_profile.or(of_pod.app_armor_profile) {
-        Some(profile) if is_enforced(&profile) => profile.localhost_profile.unwrap_or_default(),
+    spec.seccomp = seccomp(node, own.seccomp_profile.or(pod_level.seccomp_profile))?;
+    spec.apparmor = match own.app_armor_profile.or(pod_level.app_armor_profile) {
+        Some(profile) if profile.type_ == "Localhost" => {
+            profile.localhost_profile.unwrap_or_default()
+        }
         Some(profile) if profile.type_ == "Unconfined" => "unconfined".into(),
         _ => String::new(),
     };
     Ok(())
 }
 
-fn is_enforced(profile: &AppArmorProfile) -> bool {
-    profile.type_ == "Localhost"
-}
-
 pub fn needs_apparmor(pod: &Pod) -> bool {
-    let of_pod = pod
-        .spec()
-        .security_context
-        .as_ref()
-        .and_then(|context| context.app_armor_profile.as_ref());
-    pod.init_containers()
-        .iter()
-        .chain(&pod.spec().containers)
-        .any(|container| {
-            let own = container
-                .security_context
-                .as_ref()
-                .and_then(|context| context.app_armor_profile.as_ref());
-            own.or(of_pod).is_some_and(|it| it.type_ != "Unconfined")
-        })
+    let pod_level = pod.spec().security_context.as_ref();
+    let pod_level = pod_level.and_then(|context| context.app_armor_profile.as_ref());
+    let mut containers = pod.init_containers().iter().chain(&pod.spec().containers);
+    containers.any(|container| {
+        let own = container.security_context.as_ref();
+        let own = own.and_then(|context| context.app_armor_profile.as_ref());
+        own.or(pod_level).is_some_and(|it| it.type_ != "Unconfined")
+    })
 }
 
 fn user(
     pod: &Pod,
     own: &SecurityContext,
-    of_pod: &PodSecurityContext,
+    pod_level: &PodSecurityContext,
     image: &Image,
     name: &str,
-) -> Result<Option<String>, String> {
-    let uid = own.run_as_user.or(of_pod.run_as_user);
-    let gid = own.run_as_group.or(of_pod.run_as_group);
+) -> Result<Option<String>, Error> {
+    let uid = own.run_as_user.or(pod_level.run_as_user);
+    let gid = own.run_as_group.or(pod_level.run_as_group);
     let image_user = image.user.split(':').next().unwrap_or("");
-    if own.run_as_non_root.or(of_pod.run_as_non_root) == Some(true) {
-        let context = format!(
-            "(pod: \"{}_{}({})\", container: {name})",
-            pod.name(),
-            pod.namespace(),
-            pod.uid()
-        );
+    if own.run_as_non_root.or(pod_level.run_as_non_root) == Some(true) {
+        let container = format!("(pod: \"{}\", container: {name})", log_name(pod));
         let is_number = image_user.bytes().all(|byte| byte.is_ascii_digit());
         match uid {
-            Some(0) => {
-                return Err(format!(
-                    "container's runAsUser breaks non-root policy {context}"
-                ));
-            }
+            Some(0) => return Err(Error::RootUser { container }),
             // An image without a user runs as root, and so does one with user `00`.
             None if image_user.bytes().all(|byte| byte == b'0') => {
-                return Err(format!(
-                    "container has runAsNonRoot and image will run as root {context}"
-                ));
+                return Err(Error::RootImage { container });
             }
             // A name could map to root in the image's `/etc/passwd`.
             None if !is_number => {
-                return Err(format!(
-                    "container has runAsNonRoot and image has non-numeric user ({image_user}), \
-                     cannot verify user is non-root {context}"
-                ));
+                let user = image_user.to_owned();
+                return Err(Error::NonNumericUser { user, container });
             }
             _ => {}
         }
@@ -112,7 +91,7 @@ fn user(
 }
 
 /// Kubernetes defaults to unconfined. Docker's default profile would block system calls that images rely on.
-fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, String> {
+fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, Error> {
     let Some(profile) = profile else {
         return Ok(Seccomp::Unconfined);
     };
@@ -125,14 +104,14 @@ fn seccomp(node: &NodeInfo, profile: Option<SeccompProfile>) -> Result<Seccomp, 
                 .all(|part| matches!(part, Component::Normal(_)));
             let path = node.data_dir.join(PROFILES).join(&name);
             let text = if is_within && !name.is_empty() {
-                std::fs::read_to_string(&path).map_err(|error| error.to_string())
+                std::fs::read_to_string(&path)
             } else {
-                Err("the path must stay within the profile directory".to_owned())
+                Err(std::io::Error::other(
+                    "the path must stay within the profile directory",
+                ))
             };
-            let text = text.map_err(|error| {
-                format!("cannot load seccomp profile {:?}: {error}", path.display())
-            })?;
-            Ok(Seccomp::Profile(text))
+            text.map(Seccomp::Profile)
+                .map_err(|error| Error::Seccomp(path, error))
         }
         _ => Ok(Seccomp::Unconfined),
     }
@@ -153,7 +132,8 @@ mod tests {
                 user: image.into(),
                 ..Image::default()
             };
-            user(&pod, &own, &PodSecurityContext::default(), &image, "c")
+            let context = PodSecurityContext::default();
+            user(&pod, &own, &context, &image, "c").map_err(|error| error.to_string())
         };
         let strict = || json!({"runAsNonRoot": true});
         assert!(user(strict(), "").unwrap_err().contains("will run as root"));
@@ -162,11 +142,8 @@ mod tests {
         assert!(user(strict(), "nginx").unwrap_err().contains("non-numeric"));
         assert_eq!(user(strict(), "101").unwrap(), None);
         let as_root = json!({"runAsNonRoot": true, "runAsUser": 0});
-        assert!(
-            user(as_root, "101")
-                .unwrap_err()
-                .contains("breaks non-root")
-        );
+        let error = user(as_root, "101").unwrap_err();
+        assert!(error.contains("breaks non-root"));
         let group = json!({"runAsGroup": 7});
         assert_eq!(
             user(group.clone(), "nginx:nginx").unwrap().unwrap(),

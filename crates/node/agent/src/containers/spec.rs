@@ -9,7 +9,7 @@ use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, label
 
 use super::downward_api::PodAddresses;
 use super::env::{build, expand};
-use super::{container_resources, etc_files, mounts, recursive_read_only, security};
+use super::{Error, container_resources, etc_files, mounts, recursive_read_only, security};
 use crate::devices;
 use crate::events::EventRecorder;
 use crate::network::NetworkManager;
@@ -21,12 +21,8 @@ pub const MESSAGE_PATH: &str = "/dev/termination-log";
 
 /// A container's unique name: creating it twice is a conflict, not a second container.
 pub fn name(pod: &Pod, container: &str, attempt: u32) -> String {
-    format!(
-        "kontiki_{container}_{}_{}_{}_{attempt}",
-        pod.name(),
-        pod.namespace(),
-        pod.uid()
-    )
+    let (name, namespace, uid) = (pod.name(), pod.namespace(), pod.uid());
+    format!("kontiki_{container}_{name}_{namespace}_{uid}_{attempt}")
 }
 
 fn base_labels(
@@ -35,22 +31,16 @@ fn base_labels(
     container: &str,
     attempt: u32,
 ) -> BTreeMap<String, String> {
-    let mut map: BTreeMap<String, String> = node
-        .label_selector()
-        .into_iter()
-        .map(|(name, value)| (name.to_owned(), value))
-        .collect();
-    for (name, value) in [
+    let pod_labels = [
         (labels::POD_UID, pod.uid().to_owned()),
         (labels::POD_NAME, pod.name().to_owned()),
         (labels::POD_NAMESPACE, pod.namespace().to_owned()),
         (labels::CONTAINER, container.to_owned()),
         (labels::ATTEMPT, attempt.to_string()),
         (labels::GRACE, pod.grace_seconds().to_string()),
-    ] {
-        map.insert(name.to_owned(), value);
-    }
-    map
+    ];
+    let labels = node.label_selector().into_iter().chain(pod_labels);
+    labels.map(|(key, value)| (key.into(), value)).collect()
 }
 
 pub fn pause(
@@ -67,8 +57,8 @@ pub fn pause(
     if !runtime.is_empty() {
         labels.insert(labels::RUNTIME.to_owned(), runtime.to_owned());
     }
-    if !host_network && !addresses.pod_ip.is_empty() {
-        labels.insert(labels::POD_IP.to_owned(), addresses.pod_ip.clone());
+    if !host_network && let Some(ip) = addresses.pod_ip {
+        labels.insert(labels::POD_IP.to_owned(), ip.to_string());
     }
     let host_or_private = |host: Option<bool>| match host {
         Some(true) => Namespace::Host,
@@ -110,7 +100,7 @@ pub fn container(
     addresses: &PodAddresses,
     image: &Image,
     can_recurse: bool,
-) -> Result<ContainerSpec, String> {
+) -> Result<ContainerSpec, Error> {
     let env = build(&volumes.node, &volumes.cache, pod, container, addresses)?;
     let lookup = |name: &str| env.get(name).cloned();
     let expanded = |words: &Option<Vec<String>>| {
@@ -223,16 +213,11 @@ pub fn write_etc(
     let settings = network.settings();
     let etc = network.node.pod_dir(pod.uid()).join("etc");
     std::fs::create_dir_all(&etc)?;
-    let read_host_file = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let hosts = etc_files::hosts(
-        pod,
-        addresses,
-        &settings.domain,
-        &read_host_file("/etc/hosts"),
-    );
+    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
+    let hosts = etc_files::hosts(pod, addresses, &settings.domain, &read("/etc/hosts"));
     std::fs::write(etc.join("hosts"), hosts)?;
-    let own = etc_files::resolvers(pod, read_host_file);
-    let (resolv, omitted) = etc_files::resolv_conf(pod, &settings, &own);
+    let host_resolv = etc_files::resolvers(pod, read);
+    let (resolv, omitted) = etc_files::resolv_conf(pod, &settings, &host_resolv);
     for text in omitted {
         events.warning(pod, None, "DNSConfigForming", &text);
     }

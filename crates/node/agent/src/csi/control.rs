@@ -8,13 +8,13 @@ use std::path::PathBuf;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::messages::{
     ControllerExpandVolumeRequest, ControllerPublishVolumeRequest, ControllerPublishVolumeResponse,
     ControllerUnpublishVolumeRequest, CreateVolumeRequest, CreateVolumeResponse,
-    DeleteVolumeRequest, Driver, Empty, ExpandVolumeResponse, NodeExpandVolumeRequest, connect,
-    unary,
+    DeleteVolumeRequest, Driver, Empty, ExpandVolumeResponse, NodeExpandVolumeRequest, call,
+    connect,
 };
 use crate::csi::CsiDrivers;
 
@@ -22,7 +22,7 @@ use crate::csi::CsiDrivers;
 pub async fn serve(csi: &CsiDrivers, driver: &str, method: &str, request: &[u8]) -> Value {
     let result = match csi.get(driver) {
         Ok(driver) => dispatch(csi, &driver, method, request).await,
-        Err(reason) => Err(Status::unavailable(reason)),
+        Err(error) => Err(Status::unavailable(error.to_string())),
     };
     result.unwrap_or_else(
         |status| json!({"error": {"code": status.code() as i32, "message": status.message()}}),
@@ -62,10 +62,9 @@ async fn dispatch(
             let path = "/csi.v1.Node/NodeExpandVolume";
             forward::<_, ExpandVolumeResponse>(driver, path, request).await
         }
-        other => Err(Status::new(
-            Code::InvalidArgument,
-            format!("unsupported CSI method {other}"),
-        )),
+        other => Err(Status::invalid_argument(format!(
+            "unsupported CSI method {other}"
+        ))),
     }
 }
 
@@ -78,9 +77,10 @@ where
     Q: prost::Message + Default + 'static,
     A: prost::Message + Default + Serialize + 'static,
 {
-    let channel = connect(&driver.socket).await.map_err(Status::unavailable)?;
-    let answer: A = unary(channel, path, request).await?;
-    serde_json::to_value(answer).map_err(|error| Status::internal(error.to_string()))
+    let channel = connect(&driver.socket).await;
+    let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+    let response: A = call(channel, path, request).await?;
+    serde_json::to_value(response).map_err(|error| Status::internal(error.to_string()))
 }
 
 /// The path at which a volume is published for any pod, and its staging path.

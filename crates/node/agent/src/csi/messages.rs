@@ -16,6 +16,8 @@ use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic_prost::ProstCodec;
 
+use super::Error;
+
 /// The kubelet's `csiTimeout`.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const STAGE_UNSTAGE_VOLUME: i32 = 1;
@@ -176,26 +178,20 @@ impl VolumeCapability {
 
     /// The capability of a PersistentVolume.
     pub(super) fn from_spec(fs_type: Option<&str>, spec: &PersistentVolumeSpec) -> Self {
-        let modes = spec.access_modes.as_deref().unwrap_or_default();
+        let mode = driver_access_mode(spec.access_modes.as_deref().unwrap_or_default());
         if spec.volume_mode.as_deref() == Some("Block") {
             return Self {
                 block: Some(Empty {}),
                 mount: None,
-                access_mode: Some(AccessMode {
-                    mode: driver_access_mode(modes),
-                }),
+                access_mode: Some(AccessMode { mode }),
             };
         }
-        Self::mount(
-            fs_type,
-            spec.mount_options.clone().unwrap_or_default(),
-            driver_access_mode(modes),
-        )
+        let mount_flags = spec.mount_options.clone().unwrap_or_default();
+        Self::mount(fs_type, mount_flags, mode)
     }
 }
 
-pub(crate) async fn connect(socket: &Path) -> Result<Channel, String> {
-    let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", socket.display());
+pub(crate) async fn connect(socket: &Path) -> Result<Channel, Error> {
     let path = socket.to_owned();
     let connector = tower::service_fn(move |_: Uri| {
         let path = path.clone();
@@ -203,10 +199,10 @@ pub(crate) async fn connect(socket: &Path) -> Result<Channel, String> {
     });
     let endpoint = Endpoint::from_static("http://plugin").timeout(CALL_TIMEOUT);
     let connected = endpoint.connect_with_connector(connector).await;
-    connected.map_err(|error| failed(&error))
+    connected.map_err(|error| Error::Connect(socket.to_owned(), error))
 }
 
-pub(super) async fn unary<Q, A>(
+pub(crate) async fn call<Q, A>(
     channel: Channel,
     path: &'static str,
     request: Q,
@@ -220,30 +216,8 @@ where
     ready.map_err(|error| Status::unavailable(error.to_string()))?;
     let codec = ProstCodec::<Q, A>::default();
     let path = PathAndQuery::from_static(path);
-    let answer = client
-        .unary(tonic::Request::new(request), path, codec)
-        .await;
-    answer.map(tonic::Response::into_inner)
-}
-
-/// Makes a unary call and formats an error as grpc-go does.
-pub(crate) async fn call<Q, A>(
-    channel: Channel,
-    path: &'static str,
-    request: Q,
-) -> Result<A, String>
-where
-    Q: prost::Message + Default + 'static,
-    A: prost::Message + Default + 'static,
-{
-    let answer = unary(channel, path, request).await;
-    answer.map_err(|status| {
-        format!(
-            "rpc error: code = {:?} desc = {}",
-            status.code(),
-            status.message()
-        )
-    })
+    let response = client.unary(tonic::Request::new(request), path, codec);
+    Ok(response.await?.into_inner())
 }
 
 #[derive(Debug, Clone)]
@@ -256,16 +230,12 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) async fn query(name: String, socket: PathBuf) -> Result<Self, String> {
+    pub(super) async fn query(name: String, socket: PathBuf) -> Result<Self, Error> {
         let channel = connect(&socket).await?;
         let path = "/csi.v1.Node/NodeGetCapabilities";
-        let capabilities: NodeGetCapabilitiesResponse =
-            call(channel.clone(), path, Empty {}).await?;
-        let mut capabilities = capabilities
-            .capabilities
-            .into_iter()
-            .filter_map(|it| it.rpc);
-        let stages = capabilities.any(|rpc| rpc.kind == STAGE_UNSTAGE_VOLUME);
+        let response: NodeGetCapabilitiesResponse = call(channel.clone(), path, Empty {}).await?;
+        let mut rpcs = response.capabilities.into_iter().filter_map(|it| it.rpc);
+        let stages = rpcs.any(|rpc| rpc.kind == STAGE_UNSTAGE_VOLUME);
         let info = call(channel, "/csi.v1.Node/NodeGetInfo", Empty {}).await?;
         Ok(Self {
             name,
@@ -279,33 +249,29 @@ impl Driver {
         &self,
         path: &'static str,
         request: Q,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let channel = connect(&self.socket).await?;
-        call::<Q, Empty>(channel, path, request).await.map(drop)
+        let _: Empty = call(channel, path, request).await?;
+        Ok(())
     }
 
-    pub(super) async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), String> {
+    pub(super) async fn stage(&self, request: NodeStageVolumeRequest) -> Result<(), Error> {
         self.unary("/csi.v1.Node/NodeStageVolume", request).await
     }
 
-    pub(super) async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), String> {
+    pub(super) async fn publish(&self, request: NodePublishVolumeRequest) -> Result<(), Error> {
         self.unary("/csi.v1.Node/NodePublishVolume", request).await
     }
 
-    pub(super) async fn unpublish(&self, handle: &str, target: &Path) -> Result<(), String> {
-        self.unary(
-            "/csi.v1.Node/NodeUnpublishVolume",
-            volume_path_request(handle, target),
-        )
-        .await
+    pub(super) async fn unpublish(&self, handle: &str, target: &Path) -> Result<(), Error> {
+        let request = volume_path_request(handle, target);
+        self.unary("/csi.v1.Node/NodeUnpublishVolume", request)
+            .await
     }
 
-    pub(super) async fn unstage(&self, handle: &str, staged: &Path) -> Result<(), String> {
-        self.unary(
-            "/csi.v1.Node/NodeUnstageVolume",
-            volume_path_request(handle, staged),
-        )
-        .await
+    pub(super) async fn unstage(&self, handle: &str, staged: &Path) -> Result<(), Error> {
+        let request = volume_path_request(handle, staged);
+        self.unary("/csi.v1.Node/NodeUnstageVolume", request).await
     }
 }
 

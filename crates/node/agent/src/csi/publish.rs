@@ -13,10 +13,10 @@ use serde_json::{Map, Value, json};
 
 use super::messages::{Driver, NodePublishVolumeRequest, NodeStageVolumeRequest};
 use super::request::{VolumeRequest, secrets, volume_request};
-use super::{VolumeRecord, owner, read_record, write_record};
+use super::{Error, VolumeRecord, owner, read_record, write_record};
+use crate::files::with_path;
 use crate::pod::PodExt as _;
-use crate::session::api_client::ApiClient;
-use crate::volumes::{VolumeManager, dirs};
+use crate::volumes::{VolumeError, VolumeManager, dirs};
 
 /// Interval at which a VolumeAttachment is polled.
 const ATTACH_POLL: Duration = Duration::from_millis(500);
@@ -26,7 +26,7 @@ const ATTACH_ATTEMPTS: usize = 20;
 /// Publishes the volumes of a pod that are not published yet. Returns whether a driver wants to be asked again from time to time,
 /// because what it shows changes. An error of one volume keeps no other from being published. The first error is returned, with
 /// the name of its volume.
-pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, String> {
+pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, VolumeError> {
     let mut all = Ok(false);
     for volume in pod.used_volumes() {
         let Some(request) = volume_request(&volumes.cache, pod, volume) else {
@@ -40,11 +40,8 @@ pub async fn publish(volumes: &VolumeManager, pod: &Pod) -> Result<bool, String>
             continue;
         }
         let published = publish_one(volumes, pod, request, &target, !is_mounted).await;
-        let published = published.map_err(|error| format!("volume \"{}\" : {error}", volume.name));
-        all = match (all, published) {
-            (Ok(again), Ok(changes)) => Ok(again | changes),
-            (Err(first), _) | (Ok(_), Err(first)) => Err(first),
-        };
+        let published = published.map_err(|error| VolumeError::new(&volume.name, error));
+        all = all.and_then(|republish| Ok(republish | published?));
     }
     all
 }
@@ -55,9 +52,12 @@ async fn publish_one(
     volume: VolumeRequest,
     target: &Path,
     is_first: bool,
-) -> Result<bool, String> {
+) -> Result<bool, Error> {
     let driver = volumes.csi.get(&volume.driver)?;
-    let spec = driver_spec(&volumes.api_client, &volume.driver).await?;
+    let api = &volumes.api_client;
+    let object = api.get::<CSIDriver>("storage.k8s.io", "csidrivers", &volume.driver);
+    // Without a CSIDriver object, upstream's defaults apply.
+    let spec = object.await?.unwrap_or_default().spec;
     let is_attached = spec.attach_required != Some(false) && !volume.is_inline;
     let publish_context = if is_attached {
         wait_for_attachment(volumes, &volume).await?
@@ -78,7 +78,7 @@ async fn publish_one(
     let _guard = volumes.csi.lock_volume(&record).await;
     // Written before the volume is mounted, so that whatever happens, it can be unmounted.
     let dir = target.parent().unwrap_or(target);
-    write_record(dir, &record).map_err(|error| format!("{}: {error}", dir.display()))?;
+    write_record(dir, &record).map_err(with_path(dir))?;
     volumes.csi.changed.notify_one();
     if let Some(staging) = staged.as_ref().filter(|_| is_first) {
         stage(volumes, &driver, &volume, staging, &publish_context).await?;
@@ -104,9 +104,8 @@ async fn stage(
     volume: &VolumeRequest,
     staging: &Path,
     publish_context: &BTreeMap<String, String>,
-) -> Result<(), String> {
-    let created = fs::create_dir_all(staging);
-    created.map_err(|error| format!("{}: {error}", staging.display()))?;
+) -> Result<(), Error> {
+    fs::create_dir_all(staging).map_err(with_path(staging))?;
     let request = NodeStageVolumeRequest {
         volume_id: volume.handle.clone(),
         publish_context: publish_context.clone(),
@@ -124,7 +123,7 @@ async fn volume_context(
     pod: &Pod,
     volume: &VolumeRequest,
     spec: &CSIDriverSpec,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>, Error> {
     let mut context = volume.attributes.clone();
     if spec.pod_info_on_mount == Some(true) {
         let account = pod.spec().service_account_name.clone().unwrap_or_default();
@@ -151,65 +150,51 @@ async fn tokens(
     volumes: &VolumeManager,
     pod: &Pod,
     spec: &CSIDriverSpec,
-) -> Result<Map<String, Value>, String> {
+) -> Result<Map<String, Value>, Error> {
     let mut tokens = Map::new();
-    for volume in spec.token_requests.iter().flatten() {
+    for request in spec.token_requests.iter().flatten() {
         let projection = ServiceAccountTokenProjection {
-            audience: Some(volume.audience.clone()),
-            expiration_seconds: volume.expiration_seconds,
+            audience: Some(request.audience.clone()),
+            expiration_seconds: request.expiration_seconds,
             path: String::new(),
         };
-        let (token, expires_ms) = volumes
-            .tokens
-            .fresh(&volumes.node, pod, &projection)
-            .await?;
+        let fetched = volumes.tokens.fresh(&volumes.node, pod, &projection).await;
+        let (token, expires_ms) = fetched.map_err(Error::FetchToken)?;
         let token = json!({"token": token, "expirationTimestamp": rfc3339(expires_ms)});
-        tokens.insert(volume.audience.clone(), token);
+        tokens.insert(request.audience.clone(), token);
     }
     Ok(tokens)
-}
-
-/// The spec of a driver's CSIDriver; upstream's defaults if there is none.
-async fn driver_spec(api: &ApiClient, driver: &str) -> Result<CSIDriverSpec, String> {
-    let found: Option<CSIDriver> = api.get("storage.k8s.io", "csidrivers", driver).await?;
-    Ok(found.map(|found| found.spec).unwrap_or_default())
 }
 
 /// Waits until a volume is attached to this node, and returns its attachment metadata.
 async fn wait_for_attachment(
     volumes: &VolumeManager,
     volume: &VolumeRequest,
-) -> Result<BTreeMap<String, String>, String> {
-    let mut last = get_attachment(volumes, volume).await;
+) -> Result<BTreeMap<String, String>, Error> {
     for _ in 0..ATTACH_ATTEMPTS {
-        if last.is_ok() {
-            break;
+        if let Ok(metadata) = get_attachment(volumes, volume).await {
+            return Ok(metadata);
         }
         tokio::time::sleep(ATTACH_POLL).await;
-        last = get_attachment(volumes, volume).await;
     }
-    last
+    get_attachment(volumes, volume).await
 }
 
 async fn get_attachment(
     volumes: &VolumeManager,
     volume: &VolumeRequest,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>, Error> {
     let VolumeRequest { handle, driver, .. } = volume;
     let name = attachment_name(handle, driver, &volumes.node.name);
     let found: Option<VolumeAttachment> = volumes
         .api_client
         .get("storage.k8s.io", "volumeattachments", &name)
         .await?;
-    let status = found.and_then(|found| found.status);
-    match status {
+    match found.and_then(|found| found.status) {
         Some(status) if status.attached => Ok(status.attachment_metadata.unwrap_or_default()),
         status => {
-            let failed = status.and_then(|status| status.attach_error?.message);
-            Err(match failed {
-                Some(reason) => format!("AttachVolume.Attach failed: {reason}"),
-                None => format!("volume attachment {name} is not attached yet"),
-            })
+            let failure = status.and_then(|status| status.attach_error?.message);
+            Err(failure.map_or(Error::NotAttached(name), Error::AttachFailed))
         }
     }
 }

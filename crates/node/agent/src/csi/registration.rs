@@ -12,10 +12,10 @@ use serde_json::json;
 
 use super::messages::{Driver, Empty, PluginInfo, RegistrationStatus, call, connect};
 use crate::cache::ObjectCache;
-use crate::csi::CsiDrivers;
+use crate::csi::{CsiDrivers, Error};
 use crate::devices::DraDrivers;
 use crate::node::NodeInfo;
-use crate::session::api_client::ApiClient;
+use crate::session::api_client::{self, ApiClient};
 
 /// Interval at which the directory is scanned.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -45,8 +45,7 @@ impl PluginWatcher {
         // The uid of the Node whose CSINode object is up to date. After a restart, the object may list drivers that are gone.
         let mut synced_uid: Option<String> = None;
         loop {
-            let entries = std::fs::read_dir(&dir).into_iter().flatten().flatten();
-            let sockets: Vec<Socket> = entries.filter_map(|entry| socket(entry.path())).collect();
+            let sockets: Vec<Socket> = crate::files::list(&dir).filter_map(socket).collect();
             if self.remove_gone(&mut plugins, &sockets) {
                 synced_uid = None;
             }
@@ -58,14 +57,12 @@ impl PluginWatcher {
                 }
                 plugins.insert(socket, plugin);
             }
-            let own = self
-                .cache
-                .get::<NodeObject>(resources::NODES, "", &self.node.name);
-            let own = own.and_then(|own| own.metadata.uid);
-            if let Some(uid) = own.filter(|uid| synced_uid.as_ref() != Some(uid)) {
+            let node: Option<NodeObject> = self.cache.get(resources::NODES, "", &self.node.name);
+            let uid = node.and_then(|node| node.metadata.uid);
+            if let Some(uid) = uid.filter(|uid| synced_uid.as_ref() != Some(uid)) {
                 match self.update_csi_node(&uid).await {
                     Ok(()) => synced_uid = Some(uid),
-                    Err(error) => tracing::warn!(error, "failed to update the CSINode object"),
+                    Err(error) => tracing::warn!(%error, "failed to update the CSINode object"),
                 }
             }
             tokio::time::sleep(PERIOD).await;
@@ -96,54 +93,54 @@ impl PluginWatcher {
     /// Registers the plugin that listens on a socket; `None` if this has to be retried.
     async fn try_register(&self, socket: Socket) -> Option<(Socket, Plugin)> {
         let registered = tokio::time::timeout(REGISTRATION_TIMEOUT, self.register(&socket.0)).await;
-        let timed_out = |_| Err(format!("{}: registration timed out", socket.0.display()));
+        let timed_out = |_| Err(Error::RegistrationTimeout(socket.0.clone()));
         match registered.unwrap_or_else(timed_out) {
             Ok(plugin) => {
                 tracing::info!(?plugin, socket = %socket.0.display(), "registered a driver");
                 Some((socket, plugin))
             }
             Err(error) => {
-                tracing::warn!(error, "failed to register a plugin; retrying");
+                tracing::warn!(%error, "failed to register a plugin; retrying");
                 None
             }
         }
     }
 
-    async fn register(&self, socket: &Path) -> Result<Plugin, String> {
+    async fn register(&self, socket: &Path) -> Result<Plugin, Error> {
         let channel = connect(socket).await?;
         let path = "/pluginregistration.Registration/GetInfo";
         let info: PluginInfo = call(channel.clone(), path, Empty {}).await?;
         let result = self.add_plugin(socket, &info).await;
         let answer = RegistrationStatus {
             plugin_registered: result.is_ok(),
-            error: result.as_ref().err().cloned().unwrap_or_default(),
+            error: result
+                .as_ref()
+                .err()
+                .map_or_else(String::new, Error::to_string),
         };
         let path = "/pluginregistration.Registration/NotifyRegistrationStatus";
         let _: Empty = call(channel, path, answer).await?;
         result
     }
 
-    async fn add_plugin(&self, socket: &Path, info: &PluginInfo) -> Result<Plugin, String> {
+    async fn add_plugin(&self, socket: &Path, info: &PluginInfo) -> Result<Plugin, Error> {
         match info.kind.as_str() {
             "CSIPlugin" => {
                 let driver =
-                    Driver::query(info.name.clone(), PathBuf::from(&info.endpoint)).await?;
-                let registered = &self.csi.registered;
-                registered
-                    .lock()
-                    .insert(info.name.clone(), Arc::new(driver));
+                    Arc::new(Driver::query(info.name.clone(), info.endpoint.clone().into()).await?);
+                self.csi.registered.lock().insert(info.name.clone(), driver);
                 Ok(Plugin::Volumes(info.name.clone()))
             }
             "DRAPlugin" => {
                 self.devices.register(socket, info)?;
                 Ok(Plugin::Devices)
             }
-            other => Err(format!("unsupported plugin type {other}")),
+            other => Err(Error::UnsupportedPlugin(other.to_owned())),
         }
     }
 
     /// Updates the CSINode object, which lists the drivers. It is owned by the node, which has this uid.
-    async fn update_csi_node(&self, own_uid: &str) -> Result<(), String> {
+    async fn update_csi_node(&self, own_uid: &str) -> Result<(), api_client::Error> {
         let registered = self.csi.registered.lock().clone();
         let topologies = registered
             .values()

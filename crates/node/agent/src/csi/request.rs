@@ -2,13 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{Pod, Secret, SecretReference, Volume};
+use k8s_openapi::api::core::v1::{Pod, SecretReference, Volume};
 use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kontiki_apimachinery::volumes::LOCAL_PATH;
-use kontiki_base::resources;
 
 use super::messages::VolumeCapability;
-use super::sha256_hex;
+use super::{Error, sha256_hex};
 use crate::cache::ObjectCache;
 use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::claims;
@@ -91,13 +90,10 @@ pub(super) fn volume_request(
 pub(super) fn secrets(
     cache: &ObjectCache,
     named: &Option<(String, String)>,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>, Error> {
     let Some((namespace, name)) = named else {
         return Ok(BTreeMap::new());
     };
-    let secret: Option<Secret> = cache.get(resources::SECRETS, namespace, name);
-    let secret = secret.ok_or_else(|| format!("secret \"{name}\" not found"))?;
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let data = secret.data.unwrap_or_default().into_iter();
-    Ok(data.map(|(key, value)| (key, text(&value.0))).collect())
+    let texts = cache.secret_texts(namespace, name);
+    texts.ok_or_else(|| Error::MissingSecret(name.clone()))
 }

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::messages::VolumeCapability;
 use super::request::VolumeRequest;
 use super::*;
+use crate::testing::TempDir;
 
 fn record(owner: &str, handle: &str, staged: Option<&Path>) -> VolumeRecord {
     let record = json!({"owner": owner, "driver": "d", "handle": handle, "staged": staged});
@@ -54,7 +55,7 @@ fn fs_group_follows_access_mode_and_driver_policy() {
 
 #[test]
 fn purge_keeps_volumes_of_other_agents() {
-    let root = std::env::temp_dir().join(format!("kontiki-csi-{}", std::process::id()));
+    let root = TempDir::new();
     let agent = crate::testing::agent_in(Some(root.clone()));
     let staged = |handle: &str| agent.csi.staging("d", handle);
     let own = owner(&agent.node);
@@ -71,5 +72,4 @@ fn purge_keeps_volumes_of_other_agents() {
     forget_all(&agent.node, &agent.csi).unwrap();
     assert!(pods(&agent.node, &agent.csi).is_empty());
     assert!(!staged("own").exists() && staged("shared").exists());
-    fs::remove_dir_all(&root).unwrap();
 }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use tokio::sync::MutexGuard;
 
-use super::{PreparedClaim, PreparedDevice};
+use super::{Error, PreparedClaim, PreparedDevice};
+use crate::csi;
 use crate::csi::messages::{PluginInfo, call, connect};
 
 #[derive(Default)]
@@ -25,6 +26,8 @@ struct Driver {
     prepare: &'static str,
     unprepare: &'static str,
 }
+
+const NO_RESULT: &str = "the driver's response has no result for it";
 
 /// Supported service versions with their prepare and unprepare paths, in order of preference. Their messages are the same.
 const VERSIONS: [(&str, &str, &str); 2] = [
@@ -93,15 +96,12 @@ pub(super) struct UnprepareResult {
 }
 
 impl DraDrivers {
-    pub(crate) fn register(&self, registered: &Path, info: &PluginInfo) -> Result<(), String> {
-        let is_supported = |version: &&(&str, &str, &str)| {
-            let mut supported = info.supported_versions.iter();
-            supported.any(|supported| supported == version.0)
-        };
-        let version = VERSIONS.iter().find(is_supported).ok_or_else(|| {
-            let supported = info.supported_versions.join(", ");
-            format!("none of the driver's API versions is supported: {supported}")
-        })?;
+    pub(crate) fn register(&self, registered: &Path, info: &PluginInfo) -> Result<(), csi::Error> {
+        let offered = &info.supported_versions;
+        let (_, prepare, unprepare) = VERSIONS
+            .into_iter()
+            .find(|(version, ..)| offered.iter().any(|offered| offered == version))
+            .ok_or_else(|| csi::Error::UnsupportedVersions(offered.clone()))?;
         // Without a socket of its own, a driver serves on the one that it registered with.
         let socket = match info.endpoint.as_str() {
             "" => registered.to_owned(),
@@ -110,8 +110,8 @@ impl DraDrivers {
         let driver = Driver {
             name: info.name.clone(),
             socket,
-            prepare: version.1,
-            unprepare: version.2,
+            prepare,
+            unprepare,
         };
         self.forget(registered);
         self.drivers.lock().push((registered.to_owned(), driver));
@@ -125,37 +125,28 @@ impl DraDrivers {
             .retain(|(socket, _)| socket != registered);
     }
 
-    fn get(&self, name: &str) -> Result<Driver, String> {
+    fn get(&self, name: &str) -> Result<Driver, Error> {
         let drivers = self.drivers.lock();
         let found = drivers.iter().rev().find(|(_, driver)| driver.name == name);
         let found = found.map(|(_, driver)| driver.clone());
-        found.ok_or_else(|| format!("DRA driver {name} is not registered"))
+        found.ok_or_else(|| Error::NotRegistered(name.to_owned()))
     }
 
     pub(super) async fn lock(&self) -> MutexGuard<'_, ()> {
         self.lock.lock().await
     }
 
-    pub(super) async fn prepare(
-        &self,
-        claim_part: &PreparedClaim,
-    ) -> Result<Vec<PreparedDevice>, String> {
-        let driver = self.get(&claim_part.driver)?;
+    pub(super) async fn prepare(&self, part: &PreparedClaim) -> Result<Vec<PreparedDevice>, Error> {
+        let driver = self.get(&part.driver)?;
         let channel = connect(&driver.socket).await?;
-        let answer =
-            call::<ClaimsRequest, PrepareResponse>(channel, driver.prepare, claim_part.claims())
-                .await;
-        let mut answer = answer.map_err(|error| claim_part.failed("prepare", &error))?;
-        let ready = answer
-            .claims
-            .remove(&claim_part.uid)
-            .unwrap_or_else(|| PrepareResult {
-                error: "the driver's response has no result for it".to_owned(),
-                ..PrepareResult::default()
-            });
-        if !ready.error.is_empty() {
-            return Err(claim_part.failed("prepare", &ready.error));
-        }
+        let mut response: PrepareResponse = call(channel, driver.prepare, part.claims())
+            .await
+            .map_err(|status| part.failed("prepare", csi::Error::Rpc(status)))?;
+        let ready = match response.claims.remove(&part.uid) {
+            Some(result) if result.error.is_empty() => result,
+            Some(result) => return Err(part.failed("prepare", result.error)),
+            None => return Err(part.failed("prepare", NO_RESULT)),
+        };
         let prepared = ready.devices.into_iter().map(|device| PreparedDevice {
             requests: device.request_names,
             ids: device.cdi_device_ids,
@@ -163,22 +154,16 @@ impl DraDrivers {
         Ok(prepared.collect())
     }
 
-    pub(super) async fn unprepare(&self, claim_part: &PreparedClaim) -> Result<(), String> {
-        let driver = self.get(&claim_part.driver)?;
+    pub(super) async fn unprepare(&self, part: &PreparedClaim) -> Result<(), Error> {
+        let driver = self.get(&part.driver)?;
         let channel = connect(&driver.socket).await?;
-        let answer = call::<ClaimsRequest, UnprepareResponse>(
-            channel,
-            driver.unprepare,
-            claim_part.claims(),
-        )
-        .await;
-        let mut answer = answer.map_err(|error| claim_part.failed("unprepare", &error))?;
-        match answer.claims.remove(&claim_part.uid) {
+        let mut response: UnprepareResponse = call(channel, driver.unprepare, part.claims())
+            .await
+            .map_err(|status| part.failed("unprepare", csi::Error::Rpc(status)))?;
+        match response.claims.remove(&part.uid) {
             Some(result) if result.error.is_empty() => Ok(()),
-            Some(result) => Err(claim_part.failed("unprepare", &result.error)),
-            None => {
-                Err(claim_part.failed("unprepare", "the driver's response has no result for it"))
-            }
+            Some(result) => Err(part.failed("unprepare", result.error)),
+            None => Err(part.failed("unprepare", NO_RESULT)),
         }
     }
 }
@@ -195,8 +180,16 @@ impl PreparedClaim {
         }
     }
 
-    fn failed(&self, what: &str, reason: &str) -> String {
-        let Self { driver, name, .. } = self;
-        format!("{driver} could not {what} resource claim {name}: {reason}")
+    fn failed(
+        &self,
+        action: &'static str,
+        source: impl Into<Box<dyn std::error::Error + Send + Sync>>,
+    ) -> Error {
+        Error::Driver {
+            driver: self.driver.clone(),
+            action,
+            claim: self.name.clone(),
+            source: source.into(),
+        }
     }
 }

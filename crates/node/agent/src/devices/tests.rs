@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use futures::future::BoxFuture;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::AssignmentChange;
@@ -22,6 +21,7 @@ use super::drivers::{
 use super::*;
 use crate::csi::messages::PluginInfo;
 use crate::pods::PodManager;
+use crate::testing::TempDir;
 
 #[derive(Clone, Default)]
 struct Driver(Arc<Mutex<Vec<&'static str>>>);
@@ -105,26 +105,17 @@ fn claim() -> AssignmentChange {
             ]}},
         },
     });
-    AssignmentChange {
-        resource: CLAIMS.to_owned(),
-        namespace: "default".to_owned(),
-        name: "shared".to_owned(),
-        uid: "c1".to_owned(),
-        revision: 1,
-        object_json: Bytes::from(claim.to_string()),
-    }
+    crate::testing::change(CLAIMS, "default", "shared", "c1", &claim)
 }
 
 #[tokio::test]
 async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
-    let dir = std::env::temp_dir().join(format!("kontiki-devices-{}", std::process::id()));
-    fs::create_dir_all(&dir).unwrap();
+    let dir = TempDir::new();
     let agent = crate::testing::agent_in(Some(dir.clone()));
     agent.cache.apply(true, vec![claim()]);
     let (first, second) = (pod("u1"), pod("u2"));
-    let error = prepare(&agent.node, &agent.cache, &agent.devices, &first)
-        .await
-        .unwrap_err();
+    let prepare = async |pod: &Pod| prepare(&agent.node, &agent.cache, &agent.devices, pod).await;
+    let error = prepare(&first).await.unwrap_err().to_string();
     assert_eq!(error, "DRA driver gpu.acme.com is not registered");
 
     let socket = dir.join("gpu.sock");
@@ -146,12 +137,8 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
     assert!(agent.devices.register(&socket, &info).is_err());
     info.supported_versions.push("v1.DRAPlugin".to_owned());
     agent.devices.register(&socket, &info).unwrap();
-    prepare(&agent.node, &agent.cache, &agent.devices, &first)
-        .await
-        .unwrap();
-    prepare(&agent.node, &agent.cache, &agent.devices, &second)
-        .await
-        .unwrap();
+    prepare(&first).await.unwrap();
+    prepare(&second).await.unwrap();
 
     let device_ids = |claims: Value| {
         let container = json!({"name": "main", "resources": {"claims": claims}});
@@ -180,9 +167,7 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
     assert_eq!(*driver.0.lock(), ["prepare", "prepare", "unprepare"]);
 
     // The pod was force-deleted while its driver was down, and then the agent restarted.
-    prepare(&agent.node, &agent.cache, &agent.devices, &second)
-        .await
-        .unwrap();
+    prepare(&second).await.unwrap();
     let pods = PodManager::new(Arc::clone(&agent.workers));
     pods.sweep().await.unwrap();
     while !pods.running_uids().is_empty() {
@@ -190,5 +175,4 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
     }
     assert_eq!(driver.0.lock()[3..], ["prepare", "unprepare"]);
     served.abort();
-    fs::remove_dir_all(&dir).unwrap();
 }

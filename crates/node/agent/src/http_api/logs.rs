@@ -3,8 +3,8 @@
 //! Pods can write there through a `hostPath`, so symbolic links are not followed: they could expose any file.
 
 use std::fs::File;
-use std::os::fd::OwnedFd;
-use std::path::{Path, PathBuf};
+use std::os::fd::AsRawFd as _;
+use std::path::Path;
 
 use http::StatusCode;
 use http::header::{CONTENT_LENGTH, HeaderValue};
@@ -29,14 +29,14 @@ pub(super) async fn serve(path: &str) -> HttpResponse {
     let relative = decoded(path.trim_matches('/'));
     let found = tokio::task::spawn_blocking(move || open(Path::new(LOG_DIR), &relative)).await;
     match found {
-        Ok(Ok(Entry::Folder(page))) => respond(StatusCode::OK, HTML, page),
+        Ok(Ok(Entry::Directory(page))) => respond(StatusCode::OK, HTML, page),
         Ok(Ok(Entry::File(file, n_bytes))) => {
             // If the file grows meanwhile, serve only its original length.
             let content = tokio::fs::File::from_std(file).take(n_bytes);
-            let mut answer = streamed(StatusCode::OK, TEXT, ReaderStream::new(content));
-            let headers = answer.headers_mut();
+            let mut response = streamed(StatusCode::OK, TEXT, ReaderStream::new(content));
+            let headers = response.headers_mut();
             headers.insert(CONTENT_LENGTH, HeaderValue::from(n_bytes));
-            answer
+            response
         }
         Ok(Err(Errno::ENOENT | Errno::ENOTDIR)) => {
             respond(StatusCode::NOT_FOUND, TEXT, "404 page not found\n")
@@ -47,7 +47,7 @@ pub(super) async fn serve(path: &str) -> HttpResponse {
 }
 
 enum Entry {
-    Folder(String),
+    Directory(String),
     File(File, u64),
 }
 
@@ -59,8 +59,7 @@ fn open(root: &Path, relative: &str) -> nix::Result<Entry> {
         // Opening a FIFO without a writer must not block.
         .flags(OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_CLOEXEC)
         .resolve(ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_SYMLINKS);
-    let found: OwnedFd = openat2(&dir, within, how)?;
-    let file = File::from(found);
+    let file = File::from(openat2(&dir, within, how)?);
     let metadata = file.metadata().map_err(io)?;
     if metadata.is_file() {
         return Ok(Entry::File(file, metadata.len()));
@@ -69,11 +68,7 @@ fn open(root: &Path, relative: &str) -> nix::Result<Entry> {
         return Err(Errno::EACCES);
     }
     // List through the descriptor, because the path may have been replaced by now.
-    let open = PathBuf::from(format!(
-        "/proc/self/fd/{}",
-        std::os::fd::AsRawFd::as_raw_fd(&file)
-    ));
-    let mut names: Vec<String> = std::fs::read_dir(open)
+    let mut names: Vec<String> = std::fs::read_dir(format!("/proc/self/fd/{}", file.as_raw_fd()))
         .map_err(io)?
         .flatten()
         .take(MAX_ENTRIES)
@@ -83,7 +78,7 @@ fn open(root: &Path, relative: &str) -> nix::Result<Entry> {
         })
         .collect();
     names.sort();
-    Ok(Entry::Folder(page(relative, &names)))
+    Ok(Entry::Directory(page(relative, &names)))
 }
 
 /// A directory listing like that of Go's file server. Links are absolute, because the URL may lack its trailing slash.
@@ -119,19 +114,20 @@ mod tests {
     use std::io::Read as _;
 
     use super::*;
+    use crate::testing::TempDir;
 
     #[test]
     fn serves_files_and_directories_without_following_symlinks() {
-        let root = std::env::temp_dir().join(format!("kontiki-logs-{}", std::process::id()));
+        let root = TempDir::new();
         std::fs::create_dir_all(root.join("pods")).unwrap();
         std::fs::write(root.join("pods/<b>.log"), "line").unwrap();
         std::os::unix::fs::symlink("/etc/shadow", root.join("innocent.log")).unwrap();
         std::os::unix::fs::symlink("/etc", root.join("etc")).unwrap();
-        let Ok(Entry::Folder(page)) = open(&root, "") else {
+        let Ok(Entry::Directory(page)) = open(&root, "") else {
             panic!("a folder");
         };
         assert!(page.contains("<a href=\"/logs/pods/\">pods/</a>"), "{page}");
-        let Ok(Entry::Folder(page)) = open(&root, "pods") else {
+        let Ok(Entry::Directory(page)) = open(&root, "pods") else {
             panic!("a folder");
         };
         assert!(
@@ -155,6 +151,5 @@ mod tests {
         ] {
             assert!(open(&root, unsafe_path).is_err(), "{unsafe_path}");
         }
-        std::fs::remove_dir_all(&root).unwrap();
     }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::cache::ObjectCache;
+use crate::files::read_json;
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
@@ -63,8 +64,7 @@ impl PullSecret {
 
     /// Whether both are the same object, whatever it contains.
     pub fn is_same(&self, other: &Self) -> bool {
-        let key = |it: &Self| (it.namespace.clone(), it.name.clone(), it.uid.clone());
-        key(self) == key(other)
+        (&self.namespace, &self.name, &self.uid) == (&other.namespace, &other.name, &other.uid)
     }
 }
 
@@ -92,8 +92,7 @@ pub fn for_image(
     }
     if node.writes_files {
         let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("/root"), PathBuf::from);
-        let text = std::fs::read(home.join(".docker/config.json")).unwrap_or_default();
-        let config: Config = serde_json::from_slice(&text).unwrap_or_default();
+        let config: Config = read_json(&home.join(".docker/config.json")).unwrap_or_default();
         let all = matching(config.auths, &repository).into_iter();
         found.extend(all.map(|credentials| RegistryAuth {
             credentials,
@@ -137,12 +136,9 @@ fn matching(entries: BTreeMap<String, Entry>, repository: &str) -> Vec<Credentia
 }
 
 fn credentials(registry: &str, entry: Entry) -> Credentials {
-    let (mut username, mut password) = (entry.username, entry.password);
-    if username.is_empty()
-        && let Some((user, word)) = decode(&entry.auth)
-    {
-        (username, password) = (user, word);
-    }
+    let (username, password) = decode(&entry.auth)
+        .filter(|_| entry.username.is_empty())
+        .unwrap_or((entry.username, entry.password));
     Credentials {
         registry: registry.to_owned(),
         username,
@@ -157,8 +153,8 @@ fn decode(auth: &str) -> Option<(String, String)> {
         .decode(auth)
         .ok()?;
     let text = String::from_utf8(bytes).ok()?;
-    let (user, word) = text.trim_end_matches('\0').split_once(':')?;
-    Some((user.to_owned(), word.to_owned()))
+    let (username, password) = text.trim_end_matches('\0').split_once(':')?;
+    Some((username.to_owned(), password.to_owned()))
 }
 
 /// The repository prefix of a configuration key: `registry.example` for `https://registry.example/v1/`.

@@ -3,6 +3,9 @@
 //! An image that was pulled with a pull secret is only for pods with the same secret, and for pods whose own credentials the
 //! registry has accepted for it. Images that the machine's users have built or loaded are for all pods (upstream's
 //! `NeverVerifyPreloadedImages`).
+//!
+//! If the records are corrupt, a private image looks like a preloaded one. From then on, the registry must confirm access to
+//! every image without a record, until an administrator removes the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -16,12 +19,16 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::credentials::{PullSecret, RegistryAuth};
+use crate::files::read_json;
 use crate::node::NodeInfo;
 
 const MAX_IMAGES: usize = 4096;
 /// The maximum number of recorded secrets per image and repository.
 const SECRETS: usize = 100;
 const FILE: &str = "pulled-images.json";
+
+/// The key of a record that marks the earlier ones as lost. It is neither an image id nor a valid reference.
+const LOST: &str = "<lost>";
 
 /// Keyed by image id. Records in the legacy format are keyed by reference.
 type Images = BTreeMap<String, Record>;
@@ -179,7 +186,7 @@ impl PullRecords {
         }
         let path = node.data_dir.join(FILE);
         let mut existing = self.0.lock();
-        let all = existing.get_or_insert_with(|| read(&fs::read(&path).unwrap_or_default()));
+        let all = existing.get_or_insert_with(|| read(&path));
         if change(all)
             && let Err(error) = write(&path, all)
         {
@@ -190,12 +197,15 @@ impl PullRecords {
 
 /// Who may use an image under this reference. `None` means everyone, because this node has not pulled it.
 fn access(all: &Images, reference: &str, image: &Image) -> Option<Access> {
-    let record = all.get(&image.id)?;
+    let is_lost = all.contains_key(LOST);
+    let Some(record) = all.get(&image.id) else {
+        return is_lost.then(Access::default);
+    };
     let requested = repository(reference);
     let access = record.access.get(&requested).cloned();
     // The engine also resolves image ids, which anyone may know. Any other tag was added by a local user.
     let is_named = image.tags.iter().any(|tag| repository(tag) == requested);
-    access.or_else(|| (!is_named).then(Access::default))
+    access.or_else(|| (is_lost || !is_named).then(Access::default))
 }
 
 /// The same for all spellings of a reference: with or without a tag, a digest, or Docker Hub's name.
@@ -204,9 +214,27 @@ fn repository(reference: &str) -> String {
     parsed.map_or_else(|| reference.to_owned(), |it| it.repository())
 }
 
-fn read(text: &[u8]) -> Images {
-    let Ok(old) = serde_json::from_slice::<BTreeMap<String, u64>>(text) else {
-        return serde_json::from_slice(text).unwrap_or_default();
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum Stored {
+    Current(Images),
+    Legacy(BTreeMap<String, u64>),
+}
+
+fn read(path: &Path) -> Images {
+    let old = match read_json(path) {
+        Ok(Stored::Current(images)) => return images,
+        Ok(Stored::Legacy(old)) => old,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Images::new(),
+        Err(_) => {
+            tracing::error!(path = %path.display(), "pods must pull all local images again; to trust them, remove this file and restart the agent");
+            // The latest possible use keeps the marker from being evicted or collected.
+            let marker = Record {
+                used_ms: u64::MAX,
+                ..Record::default()
+            };
+            return [(LOST.to_owned(), marker)].into();
+        }
     };
     // The legacy format has only the time of the last use, and lets all pods use an image.
     let records = old.into_iter().map(|(reference, used_ms)| {
@@ -227,13 +255,31 @@ fn write(path: &Path, all: &Images) -> io::Result<()> {
     let fresh = path.with_extension("new");
     let mut options = fs::OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
-    options.open(&fresh)?.write_all(&serde_json::to_vec(all)?)?;
+    let mut file = options.open(&fresh)?;
+    file.write_all(&serde_json::to_vec(all)?)?;
+    file.sync_all()?;
     fs::rename(&fresh, path)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read(json: &[u8]) -> Images {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::write(&file, json).unwrap();
+        super::read(file.path())
+    }
+
+    #[test]
+    fn corrupt_records_deny_access_even_after_they_are_rewritten() {
+        let image = Image::default();
+        assert_eq!(access(&read(b"{}"), "a", &image), None);
+        for corrupt in ["", "{\"sha256:1\":{\"used_", "[1]"] {
+            let rewritten = read(&serde_json::to_vec(&read(corrupt.as_bytes())).unwrap());
+            assert_eq!(access(&rewritten, "a", &image), Some(Access::default()));
+        }
+    }
 
     #[test]
     fn legacy_records_allow_all_pods() {
@@ -242,16 +288,12 @@ mod tests {
         assert_eq!(record.used_ms, 5);
         assert!(record.access["reg.example/a"].everyone);
         assert_eq!(read(&serde_json::to_vec(&old).unwrap()), old);
-        assert!(read(b"").is_empty() && read(b"{}").is_empty());
+        assert!(read(b"{}").is_empty());
     }
 
     #[test]
     fn legacy_record_does_not_override_private_access() {
-        let old = || {
-            read(br#"{"reg.example/a:1":5}"#)
-                .remove("reg.example/a:1")
-                .unwrap()
-        };
+        let old = || read(br#"{"reg.example/a:1":5}"#)["reg.example/a:1"].clone();
         let mut record = Record::default();
         let private = Access::default();
         record.access.insert("reg.example/a".into(), private);

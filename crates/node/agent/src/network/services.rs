@@ -40,7 +40,7 @@ pub fn authorities(cache: &ObjectCache) -> Option<String> {
 #[derive(Debug)]
 pub struct Slices<A = Ipv4Addr> {
     /// By service, and by the slice's name.
-    of_service: BTreeMap<ServiceName, BTreeMap<String, Slice<A>>>,
+    by_service: BTreeMap<ServiceName, BTreeMap<String, Slice<A>>>,
     /// The service of each slice, by namespace and name.
     services: BTreeMap<(String, String), ServiceName>,
     topology: Topology,
@@ -49,7 +49,7 @@ pub struct Slices<A = Ipv4Addr> {
 impl<A> Default for Slices<A> {
     fn default() -> Self {
         Self {
-            of_service: BTreeMap::new(),
+            by_service: BTreeMap::new(),
             services: BTreeMap::new(),
             topology: Topology::default(),
         }
@@ -111,22 +111,20 @@ impl<A: Address> Slices<A> {
     fn set(&mut self, key: (String, String), slice: Option<EndpointSlice>) -> Vec<ServiceName> {
         let mut touched = Vec::new();
         if let Some(before) = self.services.remove(&key) {
-            if let Some(slices) = self.of_service.get_mut(&before) {
+            if let Some(slices) = self.by_service.get_mut(&before) {
                 slices.remove(&key.1);
                 if slices.is_empty() {
-                    self.of_service.remove(&before);
+                    self.by_service.remove(&before);
                 }
             }
             touched.push(before);
         }
-        let labels = slice
-            .as_ref()
-            .and_then(|slice| slice.metadata.labels.as_ref());
+        let labels = slice.as_ref().and_then(|it| it.metadata.labels.as_ref());
         let owner = labels.and_then(|labels| labels.get(SERVICE_NAME)).cloned();
         if let (Some(slice), Some(name)) = (slice, owner) {
             let namespace = key.0.clone();
             let service = ServiceName { namespace, name };
-            let slices = self.of_service.entry(service.clone()).or_default();
+            let slices = self.by_service.entry(service.clone()).or_default();
             slices.insert(key.1.clone(), compact(&slice, &self.topology));
             self.services.insert(key, service.clone());
             touched.push(service);
@@ -157,7 +155,7 @@ impl<A: Address> Slices<A> {
         let status = object.status.as_ref();
         let balancer = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
         let local = |policy: &Option<String>| policy.as_deref() == Some("Local");
-        let slices = self.of_service.get(name);
+        let slices = self.by_service.get(name);
         let slices: Vec<&Slice<A>> = slices.into_iter().flat_map(BTreeMap::values).collect();
         let ready = slices
             .iter()
@@ -182,10 +180,7 @@ impl<A: Address> Slices<A> {
                 .collect(),
             ingress_sources: parsed(&spec.load_balancer_source_ranges),
             external_ips: parsed(&spec.external_ips),
-            health_check_port: spec
-                .health_check_node_port
-                .and_then(|port| u16::try_from(port).ok())
-                .filter(|port| *port > 0),
+            health_check_port: port_number(spec.health_check_node_port),
             affinity,
             internal_local: local(&spec.internal_traffic_policy),
             external_local: local(&spec.external_traffic_policy),
@@ -203,27 +198,26 @@ fn port<A: Address>(port: &ServicePort, slices: &[&Slice<A>]) -> Option<Port<A>>
             .ports
             .iter()
             .find(|it| it.0 == name && it.1 == protocol);
-        let at = |number: u16| {
+        served.into_iter().flat_map(|&(_, _, port)| {
             slice.endpoints.iter().map(move |served| {
-                let endpoint = Endpoint {
-                    port: number,
-                    ..served.endpoint.clone()
-                };
+                let mut endpoint = served.endpoint.clone();
+                endpoint.port = port;
                 (endpoint, served.hints)
             })
-        };
-        served.map(|it| at(it.2)).into_iter().flatten()
+        })
     });
     Some(Port {
         endpoints: hints::select(endpoints.collect()),
         name,
         protocol,
         port: u16::try_from(port.port).ok()?,
-        node_port: port
-            .node_port
-            .and_then(|port| u16::try_from(port).ok())
-            .filter(|port| *port > 0),
+        node_port: port_number(port.node_port),
     })
+}
+
+/// `None` for a port that is unset, which 0 also means.
+fn port_number(port: Option<i32>) -> Option<u16> {
+    u16::try_from(port?).ok().filter(|port| *port > 0)
 }
 
 /// The name and zone of this node.
@@ -278,8 +272,8 @@ fn parsed<T: std::str::FromStr>(texts: &Option<Vec<String>>) -> Vec<T> {
     texts.filter_map(|text| text.trim().parse().ok()).collect()
 }
 
-pub fn protocol(word: Option<&str>) -> Option<Protocol> {
-    match word.unwrap_or("TCP") {
+pub fn protocol(name: Option<&str>) -> Option<Protocol> {
+    match name.unwrap_or("TCP") {
         "TCP" => Some(Protocol::Tcp),
         "UDP" => Some(Protocol::Udp),
         "SCTP" => Some(Protocol::Sctp),
@@ -310,12 +304,9 @@ pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
 }
 
 fn named_ports(pod: &Pod) -> Vec<(String, String, u16)> {
-    let ports = pod
-        .spec()
-        .containers
-        .iter()
-        .flat_map(|it| it.ports.iter().flatten());
-    ports
+    let containers = pod.spec().containers.iter();
+    containers
+        .flat_map(|it| it.ports.iter().flatten())
         .filter_map(|port| {
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             let number = u16::try_from(port.container_port).ok()?;

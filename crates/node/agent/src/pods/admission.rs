@@ -154,21 +154,17 @@ impl PodAdmitter {
     /// Changes the allocation of a running pod, or returns the first insufficient resource.
     pub fn resize(&self, pod: &Pod) -> Result<(), InsufficientResource> {
         let mut allocations = self.allocated.lock();
-        match insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod)
-            .into_iter()
-            .next()
-        {
-            Some(shortfall) => Err(shortfall),
-            None => {
-                allocate(&mut allocations, pod);
-                Ok(())
-            }
+        let shortfalls = insufficient(unavailable(&allocations, pod), &self.node.allocatable, pod);
+        if let Some(shortfall) = shortfalls.into_iter().next() {
+            return Err(shortfall);
         }
+        allocate(&mut allocations, pod);
+        Ok(())
     }
 
     /// Whether a pod holds an allocation.
-    pub fn is_admitted(&self, pod_uid: Option<&str>) -> bool {
-        pod_uid.is_some_and(|uid| self.allocated.lock().contains_key(uid))
+    pub fn is_admitted(&self, pod_uid: &str) -> bool {
+        self.allocated.lock().contains_key(pod_uid)
     }
 
     pub fn mark_evicted(&self, pod_uid: &str) {
@@ -351,24 +347,21 @@ fn forbidden_sysctl(pod: &Pod, sysctl: &Sysctl, allowed: &[String]) -> Option<St
     if !is_allowed && !SAFE_SYSCTLS.contains(&name.as_str()) {
         return Some(format!("forbidden sysctl: {name:?} not allowlisted"));
     }
-    let is_host_namespace = |prefix: &str, host: bool| host && name.starts_with(prefix);
-    if is_host_namespace("net.", pod.on_host_network()) {
-        return Some(format!(
-            "forbidden sysctl: {name:?} not allowed with host net enabled"
-        ));
-    }
-    let host_ipc = pod.spec().host_ipc == Some(true);
-    if is_host_namespace("kernel.", host_ipc) || is_host_namespace("fs.mqueue.", host_ipc) {
-        return Some(format!(
-            "forbidden sysctl: {name:?} not allowed with host ipc enabled"
-        ));
-    }
-    None
+    let is_ipc = name.starts_with("kernel.") || name.starts_with("fs.mqueue.");
+    let namespace = if name.starts_with("net.") && pod.on_host_network() {
+        "net"
+    } else if is_ipc && pod.spec().host_ipc == Some(true) {
+        "ipc"
+    } else {
+        return None;
+    };
+    Some(format!(
+        "forbidden sysctl: {name:?} not allowed with host {namespace} enabled"
+    ))
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_proto::node::AssignmentChange;
     use serde_json::{Value, json};
 
     use super::*;
@@ -389,42 +382,24 @@ mod tests {
     #[test]
     fn admission_tracks_resources_and_host_ports() {
         let agent = crate::testing::agent_in(None);
-        let admit = |uid: &str, spec: Value| agent.workers.admitter.admit(&pod(uid, &spec));
+        let admitter = &agent.workers.admitter;
+        let admit = |uid: &str, spec: Value| admitter.admit(&pod(uid, &spec));
         admit("a", spec_with("1500m", Some(80))).unwrap();
         let rejection = admit("b", spec_with("1", None)).unwrap_err();
         assert_eq!(rejection.reason, "OutOfcpu");
-        assert!(
-            rejection
-                .message
-                .ends_with("requested: 1000, used: 1500, capacity: 2000")
-        );
-        assert_eq!(
-            admit("c", spec_with("1m", Some(80))).unwrap_err().reason,
-            "NodePorts"
-        );
+        let amounts = "requested: 1000, used: 1500, capacity: 2000";
+        assert!(rejection.message.ends_with(amounts));
+        let rejection = admit("c", spec_with("1m", Some(80))).unwrap_err();
+        assert_eq!(rejection.reason, "NodePorts");
         admit("d", spec_with("1m", Some(81))).unwrap();
-        agent.workers.admitter.release("a");
+        admitter.release("a");
         admit("b", spec_with("1", Some(80))).unwrap();
         let bigger = pod("d", &spec_with("1500m", Some(81)));
-        assert!(
-            !agent
-                .workers
-                .admitter
-                .resize(&bigger)
-                .unwrap_err()
-                .is_infeasible()
-        );
+        assert!(!admitter.resize(&bigger).unwrap_err().is_infeasible());
         let far_bigger = pod("d", &spec_with("3", Some(81)));
-        assert!(
-            agent
-                .workers
-                .admitter
-                .resize(&far_bigger)
-                .unwrap_err()
-                .is_infeasible()
-        );
-        agent.workers.admitter.release("b");
-        agent.workers.admitter.resize(&bigger).unwrap();
+        assert!(admitter.resize(&far_bigger).unwrap_err().is_infeasible());
+        admitter.release("b");
+        admitter.resize(&bigger).unwrap();
     }
 
     #[test]
@@ -458,12 +433,7 @@ mod tests {
             "metadata": {"labels": {"disk": "ssd"}},
             "spec": {"taints": [{"key": "k", "effect": "NoExecute"}]},
         });
-        let change = AssignmentChange {
-            resource: STANDING.into(),
-            name: agent.node.name.clone(),
-            object_json: own.to_string().into(),
-            ..AssignmentChange::default()
-        };
+        let change = crate::testing::change(STANDING, "", &agent.node.name, "", &own);
         agent.cache.apply(false, vec![change]);
         let pod = |disk: &str, tolerations: Value| {
             let selector = json!({"disk": disk});
@@ -471,24 +441,15 @@ mod tests {
                 json!({"containers": [], "nodeSelector": selector, "tolerations": tolerations});
             pod("p", &spec)
         };
-        let reason = |pod: &Pod| {
-            agent
-                .workers
-                .admitter
-                .check_affinity_and_taints(pod)
-                .err()
-                .map(|rejection| rejection.reason)
-        };
+        let admitter = &agent.workers.admitter;
+        let reason = |pod: &Pod| Some(admitter.check_affinity_and_taints(pod).err()?.reason);
         let tolerant = || json!([{"operator": "Exists"}]);
         assert_eq!(reason(&pod("ssd", tolerant())), None);
-        assert_eq!(
-            reason(&pod("hdd", tolerant())).as_deref(),
-            Some("NodeAffinity")
-        );
+        assert_eq!(reason(&pod("hdd", tolerant())).unwrap(), "NodeAffinity");
         let mut intolerant = pod("ssd", json!([]));
         assert_eq!(reason(&intolerant).as_deref(), Some("TaintToleration"));
-        let of_file = [("kubernetes.io/config.source".into(), "file".into())];
-        intolerant.metadata.annotations = Some(of_file.into());
+        let from_file = [("kubernetes.io/config.source".into(), "file".into())];
+        intolerant.metadata.annotations = Some(from_file.into());
         assert_eq!(reason(&intolerant), None, "static pods ignore taints");
     }
 
@@ -505,16 +466,10 @@ mod tests {
         let plain = || json!({"containers": []});
         assert_eq!(message("kernel/shm_rmid_forced", plain()), None);
         assert_eq!(message("net.core.somaxconn", plain()), None);
-        assert!(
-            message("kernel.msgmax", plain())
-                .unwrap()
-                .contains("not allowlisted")
-        );
+        let unlisted = message("kernel.msgmax", plain()).unwrap();
+        assert!(unlisted.contains("not allowlisted"));
         let on_host = json!({"containers": [], "hostNetwork": true});
-        assert!(
-            message("net.core.somaxconn", on_host)
-                .unwrap()
-                .contains("host net")
-        );
+        let shared = message("net.core.somaxconn", on_host).unwrap();
+        assert!(shared.contains("host net"));
     }
 }

@@ -54,10 +54,8 @@ impl EvictionManager {
             if pods.is_evicting() || self.evict_for_limits(&pods).await {
                 continue;
             }
-            let (memory, storage) = (
-                memory(self.node.thresholds),
-                storage(&self.node, &self.pressure),
-            );
+            let memory = memory(self.node.thresholds);
+            let storage = storage(&self.node, &self.pressure);
             if memory.is_low() {
                 self.evict_for_memory(&pods, memory).await;
             } else if storage.is_low() {
@@ -86,9 +84,8 @@ impl EvictionManager {
             let own = usage.containers.iter().filter(|it| it.pod_uid == uid);
             own.map(|it| it.used.working_set_bytes).sum()
         };
-        let all = pods
-            .active()
-            .into_iter()
+        let active = pods.active().into_iter();
+        let all = active
             .map(|pod| Candidate::new(used(pod.uid()), pod))
             .collect();
         self.evict_first(pods, rank::rank(all, level.resource), level);

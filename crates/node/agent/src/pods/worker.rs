@@ -32,7 +32,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_proto::node::PodStatusUpdate;
-use kontiki_runtime::{Container, Error as RuntimeError, Runtime};
+use kontiki_runtime::{Error as RuntimeError, Runtime};
 
 use self::mailbox::Mailbox;
 use self::plan::{KillRequest, Waiting, WorkerState};
@@ -46,7 +46,7 @@ use crate::events::EventRecorder;
 use crate::images::ImageManager;
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
-use crate::pod::{PodExt as _, is_static};
+use crate::pod::{PodExt as _, is_static, log_name};
 use crate::pods::admission::{PodAdmitter, Rejection};
 use crate::probes::{ProbeKind, ProbeTarget};
 use crate::session::outbox::Outbox;
@@ -101,21 +101,20 @@ impl Worker {
         let last = pod.status.clone().unwrap_or_default();
         let phase = last.phase();
         let is_terminal = phase.is_terminal();
-        let ipv6 = deps.network.node_ipv6().map(|ip| ip.to_string());
-        let mut addresses = PodAddresses {
-            host_ip: deps.node.ip.to_string(),
-            host_ipv6: ipv6.unwrap_or_default(),
-            ..PodAddresses::default()
-        };
-        if pod.on_host_network() {
-            addresses.pod_ip.clone_from(&addresses.host_ip);
-            addresses.pod_ipv6.clone_from(&addresses.host_ipv6);
+        let (host_ip, host_ipv6) = (deps.node.ip, deps.network.node_ipv6());
+        let (pod_ip, pod_ipv6) = if pod.on_host_network() {
+            (Some(host_ip), host_ipv6)
         } else {
             // An agent that has just started does not know the network's prefixes yet, so keep the address of the last status.
-            let mut last_ips = last.pod_ips.iter().flatten().map(|it| &it.ip);
-            let last_ips = last_ips.find(|ip| ip.contains(':'));
-            addresses.pod_ipv6 = last_ips.cloned().unwrap_or_default();
-        }
+            let mut last_ips = last.pod_ips.iter().flatten();
+            (None, last_ips.find_map(|it| it.ip.parse().ok()))
+        };
+        let addresses = PodAddresses {
+            pod_ip,
+            pod_ipv6,
+            host_ip,
+            host_ipv6,
+        };
         Self {
             deps,
             mailbox,
@@ -211,12 +210,9 @@ impl Worker {
             self.execute(steps).await?;
             self.run_probes();
             self.remove_old_containers().await?;
-            self.waiting.extend(
-                self.state
-                    .failed_starts
-                    .iter()
-                    .map(|(name, (reason, _))| (name.clone(), reason.clone())),
-            );
+            for (name, (waiting, _)) in &self.state.failed_starts {
+                self.waiting.insert(name.clone(), waiting.clone());
+            }
             self.report_state().await?;
         } else {
             self.reclaim().await?;
@@ -241,12 +237,8 @@ impl Worker {
     fn record_back_off_events(&self, waiting: &BTreeMap<String, Waiting>) {
         for (name, state) in waiting {
             if state.reason == "CrashLoopBackOff" && self.waiting.get(name) != Some(state) {
-                let text = format!(
-                    "Back-off restarting failed container {name} in pod {}_{}({})",
-                    self.pod.name(),
-                    self.pod.namespace(),
-                    self.pod.uid()
-                );
+                let pod = log_name(&self.pod);
+                let text = format!("Back-off restarting failed container {name} in pod {pod}");
                 self.record_warning(Some(name), "BackOff", &text);
             }
         }
@@ -298,25 +290,23 @@ impl Worker {
             self.volumes.changed();
         }
         if relist || inbox.relist {
-            let found = self
-                .deps
-                .runtime
-                .list(self.deps.node.pod_label_selector(self.pod.uid()))
-                .await?;
+            let selector = self.deps.node.pod_label_selector(self.pod.uid());
+            let found = self.deps.runtime.list(selector).await?;
             let previous = std::mem::take(&mut self.containers.0);
-            let is_removed =
-                |previous: &&Container| found.iter().all(|line| line.id != previous.id);
-            previous
-                .iter()
-                .filter(is_removed)
-                .for_each(|gone| self.forget(&gone.id));
-            for line in found {
-                match previous.iter().find(|previous| previous.id == line.id) {
+            for container in &previous {
+                if found.iter().all(|summary| summary.id != container.id) {
+                    self.forget(&container.id);
+                }
+            }
+            for summary in found {
+                match previous.iter().find(|previous| previous.id == summary.id) {
                     // Exited containers do not change any more.
-                    Some(same) if same.state.is_running() == line.running && !line.running => {
+                    Some(same)
+                        if same.state.is_running() == summary.running && !summary.running =>
+                    {
                         self.containers.0.push(same.clone());
                     }
-                    _ => self.inspect(&line.id).await?,
+                    _ => self.inspect(&summary.id).await?,
                 }
             }
         } else {
@@ -325,7 +315,7 @@ impl Worker {
             }
         }
         if let Err(error) = self.adopt_sandbox().await {
-            tracing::warn!(error, pod = %self.full_name(), "failed to connect a pod to the network; retrying");
+            tracing::warn!(%error, pod = %self.full_name(), "failed to connect a pod to the network; retrying");
         }
         self.advance_termination_order();
         Ok(())
@@ -382,8 +372,8 @@ impl Worker {
             }
             (ProbeKind::Liveness, true) => {}
             (ProbeKind::Startup | ProbeKind::Liveness, false) => {
-                let word = kind.as_str().to_lowercase();
-                let message = format!("Container {name} failed {word} probe, will be restarted");
+                let kind = format!("{kind:?}").to_lowercase();
+                let message = format!("Container {name} failed {kind} probe, will be restarted");
                 let grace_s = grace_s.map(|seconds| seconds.max(0) as u64);
                 let request = KillRequest { message, grace_s };
                 self.state.kill_requests.insert(id.to_owned(), request);
@@ -428,7 +418,7 @@ impl Worker {
                 container,
                 container_id: id.clone(),
                 started_ms,
-                pod_ip: self.addresses.pod_ip.clone(),
+                pod_ip: self.addresses.pod_ip_text(),
                 was_ready,
             };
             let running = crate::probes::start(target, kind, probe, Arc::clone(&self.mailbox));
@@ -446,11 +436,8 @@ impl Worker {
     }
 
     fn until_deadline(&self) -> Duration {
-        let deadline = self
-            .pod
-            .spec()
-            .active_deadline_seconds
-            .zip(self.last.start_time.as_ref());
+        let seconds = self.pod.spec().active_deadline_seconds;
+        let deadline = seconds.zip(self.last.start_time.as_ref());
         let is_active = self.state.failed.is_none() && !self.state.is_terminal;
         let Some((seconds, start)) = deadline.filter(|_| is_active) else {
             return RESYNC_PERIOD;
@@ -461,10 +448,8 @@ impl Worker {
     }
 
     fn report(&mut self, terminated: bool) {
-        let connected = self
-            .containers
-            .running_sandbox()
-            .is_some_and(|sandbox| self.connected.as_ref() == Some(&sandbox.id));
+        let sandbox = self.containers.running_sandbox();
+        let connected = sandbox.is_some_and(|it| self.connected.as_ref() == Some(&it.id));
         let status = status::status(&status::StatusInputs {
             pod: &self.pod,
             containers: &self.containers,

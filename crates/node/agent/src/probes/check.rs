@@ -1,21 +1,20 @@
 //! Executes a probe or a lifecycle hook once: a command, an HTTP request, a TCP connection or a gRPC health check.
 
-use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Probe, TCPSocketAction};
+use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_runtime::Runtime;
 use tokio::net::TcpStream;
 
-use super::{ProbeTarget, grpc, http};
+use super::{Error, ProbeTarget, grpc, http};
 use crate::node::NodeInfo;
 
 /// Runs a probe once. A success may come with a warning.
-pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<String>, String> {
+pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<String>, Error> {
     let (node, runtime, container) = (&target.node, &target.runtime, &target.container);
     let (container_id, pod_ip) = (&target.container_id, &target.pod_ip);
     if let Some(action) = &probe.exec {
-        return exec(runtime.as_ref(), container_id, action)
-            .await
-            .map(|()| None);
+        exec(runtime.as_ref(), container_id, action).await?;
+        return Ok(None);
     }
     if !node.writes_files {
         // Nothing listens on a hollow node.
@@ -25,7 +24,8 @@ pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<St
         return http::probe(container, pod_ip, action).await;
     }
     if let Some(action) = &probe.tcp_socket {
-        tcp(container, pod_ip, action).await?;
+        let host = action.host.as_deref().filter(|host| !host.is_empty());
+        connect(host.unwrap_or(pod_ip), port(container, &action.port)?).await?;
     }
     if let Some(action) = &probe.grpc {
         let service = action.service.as_deref().unwrap_or("");
@@ -41,7 +41,7 @@ pub async fn hook(
     container_id: &str,
     pod_ip: &str,
     handler: &LifecycleHandler,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     if let Some(action) = &handler.exec {
         return exec(runtime, container_id, action).await;
     }
@@ -55,38 +55,25 @@ pub async fn hook(
     }
 }
 
-async fn exec(
-    runtime: &dyn Runtime,
-    container_id: &str,
-    action: &ExecAction,
-) -> Result<(), String> {
+async fn exec(runtime: &dyn Runtime, container_id: &str, action: &ExecAction) -> Result<(), Error> {
     let argv = action.command.as_deref().unwrap_or_default();
-    match runtime.exec(container_id, argv).await {
-        Ok(result) if result.code == 0 => Ok(()),
-        Ok(result) => Err(result.output.trim_end().to_owned()),
-        Err(error) => Err(error.to_string()),
+    let result = runtime.exec(container_id, argv).await?;
+    if result.code == 0 {
+        return Ok(());
     }
+    let output = result.output.trim_end().to_owned();
+    Err(Error::CommandFailed { output })
 }
 
-async fn tcp(container: &Container, ip: &str, action: &TCPSocketAction) -> Result<(), String> {
-    let host = action
-        .host
-        .as_deref()
-        .filter(|host| !host.is_empty())
-        .unwrap_or(ip);
-    connect(host, port(container, &action.port)?)
-        .await
-        .map(drop)
-}
-
-pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, String> {
+pub(super) async fn connect(host: &str, port: u16) -> Result<TcpStream, Error> {
     let host = if host.is_empty() { "127.0.0.1" } else { host };
     let connected = TcpStream::connect((host, port)).await;
-    connected.map_err(|error| format!("dial tcp {host}:{port}: connect: {}", describe(&error)))
+    let address = format!("{host}:{port}");
+    connected.map_err(|source| Error::Dial { address, source })
 }
 
 /// Formats an error as Go does.
-fn describe(error: &std::io::Error) -> String {
+pub(super) fn describe(error: &std::io::Error) -> String {
     match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "connection refused".into(),
         std::io::ErrorKind::HostUnreachable => "no route to host".into(),
@@ -95,7 +82,7 @@ fn describe(error: &std::io::Error) -> String {
 }
 
 /// A port by number, or by the name that the container gives it.
-pub(super) fn port(container: &Container, port: &IntOrString) -> Result<u16, String> {
+pub(super) fn port(container: &Container, port: &IntOrString) -> Result<u16, Error> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => {
@@ -110,5 +97,5 @@ pub(super) fn port(container: &Container, port: &IntOrString) -> Result<u16, Str
     number
         .and_then(|number| u16::try_from(number).ok())
         .filter(|port| *port > 0)
-        .ok_or_else(|| format!("couldn't find port: {port:?}"))
+        .ok_or_else(|| Error::UnknownPort(port.clone()))
 }

@@ -6,36 +6,25 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use super::Error;
+
 /// Checks the health of a service, or of the whole server if `service` is empty.
-pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), String> {
+pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), Error> {
     let address = format!("{ip}:{port}");
-    let failed = |error: tonic::transport::Error| {
-        format!("error: failed to connect service {address:?}: {error}")
-    };
+    let failed = |error| Error::GrpcConnect(address.clone(), error);
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
-    let channel = endpoint
-        .user_agent("kube-probe/1.35")
-        .map_err(failed)?
-        .connect()
-        .await
-        .map_err(failed)?;
+    let endpoint = endpoint.user_agent("kube-probe/1.35").map_err(failed)?;
+    let channel = endpoint.connect().await.map_err(failed)?;
     let request = HealthCheckRequest {
         service: service.to_owned(),
     };
     match HealthClient::new(channel).check(request).await {
-        Ok(answer) => match answer.into_inner().status() {
+        Ok(response) => match response.into_inner().status() {
             ServingStatus::Serving => Ok(()),
-            status => Err(format!(
-                "service unhealthy (responded with {:?})",
-                status.as_str_name()
-            )),
+            status => Err(Error::NotServing(status.as_str_name())),
         },
-        Err(error) if error.code() == Code::Unimplemented => Err(format!(
-            "error: this server does not implement the grpc health protocol \
-             (grpc.health.v1.Health): {}",
-            error.message()
-        )),
-        Err(error) => Err(format!("error: health rpc failed: {}", error.message())),
+        Err(error) if error.code() == Code::Unimplemented => Err(Error::HealthUnimplemented(error)),
+        Err(error) => Err(Error::HealthRpc(error)),
     }
 }
 
@@ -60,9 +49,9 @@ mod tests {
             .add_service(service)
             .serve_with_incoming(TcpListenerStream::new(listener));
         drop(spawn(TaskKind::Listener, serving));
-        assert_eq!(probe("127.0.0.1", port, "").await, Ok(()));
+        probe("127.0.0.1", port, "").await.unwrap();
         let down = probe("127.0.0.1", port, "down").await.unwrap_err();
-        assert!(down.contains("NOT_SERVING"), "{down}");
+        assert!(down.to_string().contains("NOT_SERVING"), "{down}");
         assert!(probe("127.0.0.1", port, "unknown").await.is_err());
         assert!(probe("127.0.0.1", 1, "").await.is_err());
     }

@@ -8,10 +8,10 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use url::Url;
 
 use super::check::{connect, port};
-use super::tls;
+use super::{Error, tls};
 
 const MAX_RESPONSE_BYTES: u64 = 10 * 1024;
-const MAX_REDIRECTS: usize = 10;
+pub(super) const MAX_REDIRECTS: usize = 10;
 
 struct HttpResponse {
     code: u16,
@@ -23,13 +23,13 @@ pub async fn probe(
     container: &Container,
     ip: &str,
     action: &HTTPGetAction,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     let first = target(container, ip, action)?;
     let mut url = first.clone();
     for _ in 0..MAX_REDIRECTS {
-        let answer = get(&url, action).await?;
-        let next = answer.location.as_deref().map(|to| url.join(to));
-        match (answer.code, next) {
+        let response = get(&url, action).await?;
+        let next = response.location.as_deref().map(|to| url.join(to));
+        match (response.code, next) {
             (301 | 302 | 303 | 307 | 308, Some(Ok(next))) => {
                 if next.host_str() != first.host_str() {
                     return Ok(Some("Probe terminated redirects".to_owned()));
@@ -37,21 +37,19 @@ pub async fn probe(
                 url = next;
             }
             (200..400, _) => return Ok(None),
-            (code, _) => return Err(format!("HTTP probe failed with statuscode: {code}")),
+            (code, _) => return Err(Error::HttpStatus(code)),
         }
     }
-    Err(format!(
-        "Get \"{url}\": stopped after {MAX_REDIRECTS} redirects"
-    ))
+    Err(Error::TooManyRedirects(url))
 }
 
 /// Calls a lifecycle hook. Any response is a success.
-pub async fn call(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<(), String> {
+pub async fn call(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<(), Error> {
     let url = target(container, ip, action)?;
     get(&url, action).await.map(drop)
 }
 
-fn target(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<Url, String> {
+fn target(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<Url, Error> {
     let host = action.host.as_deref().filter(|host| !host.is_empty());
     let host = match host.unwrap_or(ip) {
         "" => "127.0.0.1".to_owned(),
@@ -65,11 +63,11 @@ fn target(container: &Container, ip: &str, action: &HTTPGetAction) -> Result<Url
     };
     let path = action.path.as_deref().unwrap_or("").trim_start_matches('/');
     let url = format!("{scheme}://{host}:{port}/{path}");
-    Url::parse(&url).map_err(|error| format!("{url}: {error}"))
+    Url::parse(&url).map_err(|error| Error::InvalidUrl(url, error))
 }
 
-async fn get(url: &Url, action: &HTTPGetAction) -> Result<HttpResponse, String> {
-    let with_url = |reason: String| format!("Get \"{url}\": {reason}");
+async fn get(url: &Url, action: &HTTPGetAction) -> Result<HttpResponse, Error> {
+    let with_url = |error| Error::Get(url.clone(), Box::new(error));
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
     let port = url.port_or_known_default().unwrap_or(80);
     let stream = connect(host, port).await.map_err(with_url)?;
@@ -87,11 +85,7 @@ fn request(url: &Url, action: &HTTPGetAction) -> String {
     let host = &url[url::Position::BeforeHost..url::Position::AfterPort];
     let mut request = format!("GET {path} HTTP/1.1\r\n");
     let headers = action.http_headers.as_deref().unwrap_or_default();
-    let is_given = |name: &str| {
-        headers
-            .iter()
-            .any(|header| header.name.eq_ignore_ascii_case(name))
-    };
+    let is_given = |name: &str| headers.iter().any(|it| it.name.eq_ignore_ascii_case(name));
     for (name, value) in [
         ("Host", host),
         ("User-Agent", "kube-probe/1.35"),
@@ -113,10 +107,9 @@ fn request(url: &Url, action: &HTTPGetAction) -> String {
 async fn exchange(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
     request: &str,
-) -> Result<HttpResponse, String> {
-    let failed = |error: std::io::Error| error.to_string();
-    stream.write_all(request.as_bytes()).await.map_err(failed)?;
-    stream.flush().await.map_err(failed)?;
+) -> Result<HttpResponse, Error> {
+    stream.write_all(request.as_bytes()).await?;
+    stream.flush().await?;
     let mut head = Vec::new();
     let mut limited = stream.take(MAX_RESPONSE_BYTES);
     while !head.windows(4).any(|end| end == b"\r\n\r\n") {
@@ -125,19 +118,16 @@ async fn exchange(
             Ok(_) => {}
             // The status line is enough.
             Err(_) if head.contains(&b'\n') => break,
-            Err(error) => return Err(failed(error)),
+            Err(error) => return Err(error.into()),
         }
     }
-    read(&String::from_utf8_lossy(&head)).ok_or_else(|| "malformed HTTP response".to_owned())
+    read(&String::from_utf8_lossy(&head)).ok_or(Error::MalformedResponse)
 }
 
 fn read(head: &str) -> Option<HttpResponse> {
     let mut lines = head.lines();
-    let mut first = lines.next()?.split(' ');
-    first
-        .next()
-        .filter(|version| version.starts_with("HTTP/"))?;
-    let code = first.next()?.parse().ok()?;
+    let status_line = lines.next()?.strip_prefix("HTTP/")?;
+    let code = status_line.split(' ').nth(1)?.parse().ok()?;
     let mut headers = lines
         .take_while(|line| !line.is_empty())
         .filter_map(|line| line.split_once(':'));
@@ -165,7 +155,7 @@ mod tests {
                 let mut head = vec![0; 1024];
                 let n = stream.read(&mut head).await.unwrap();
                 let head = String::from_utf8_lossy(&head[..n]).into_owned();
-                let answer = match head.split(' ').nth(1).unwrap() {
+                let response = match head.split(' ').nth(1).unwrap() {
                     "/good" => "200 OK\r\n\r\n",
                     "/moved" => "302 Found\r\nLocation: /good\r\n\r\n",
                     "/worse" => "301 Moved Permanently\r\nlocation: bad\r\n\r\n",
@@ -173,8 +163,8 @@ mod tests {
                     "/round" => "302 Found\r\nLocation: /round\r\n\r\n",
                     _ => "500 Internal Server Error\r\n\r\n",
                 };
-                let answer = format!("HTTP/1.1 {answer}");
-                stream.write_all(answer.as_bytes()).await.unwrap();
+                let response = format!("HTTP/1.1 {response}");
+                stream.write_all(response.as_bytes()).await.unwrap();
             }
         }));
         port
@@ -187,7 +177,8 @@ mod tests {
         let get = async |path: &str| {
             let action = json!({"path": path, "port": port});
             let action = serde_json::from_value(action).unwrap();
-            probe(&container, "127.0.0.1", &action).await
+            let outcome = probe(&container, "127.0.0.1", &action).await;
+            outcome.map_err(|error| error.to_string())
         };
         assert_eq!(get("/good").await, Ok(None));
         assert_eq!(get("moved").await, Ok(None));
@@ -197,6 +188,6 @@ mod tests {
         assert!(get("/round").await.unwrap_err().contains("10 redirects"));
         let action = json!({"path": "/bad", "port": port});
         let action = serde_json::from_value(action).unwrap();
-        assert_eq!(call(&container, "127.0.0.1", &action).await, Ok(()));
+        call(&container, "127.0.0.1", &action).await.unwrap();
     }
 }

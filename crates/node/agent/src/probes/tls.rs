@@ -1,5 +1,6 @@
 //! TLS for probes. As upstream, certificates are not verified: a probe checks whether a container responds, not its identity.
 
+use std::io;
 use std::sync::{Arc, LazyLock};
 
 use kontiki_base::tls::to_anyone;
@@ -9,15 +10,17 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use super::Error;
+
 static CONFIG: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> =
     LazyLock::new(|| to_anyone().map(Arc::new));
 
 pub(super) async fn handshake(
     stream: TcpStream,
     host: &str,
-) -> Result<TlsStream<TcpStream>, String> {
-    let config = CONFIG.clone().map_err(|error| error.to_string())?;
-    let name = ServerName::try_from(host.to_owned()).map_err(|error| error.to_string())?;
+) -> Result<TlsStream<TcpStream>, Error> {
+    let config = CONFIG.clone().map_err(io::Error::other)?;
+    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let connected = TlsConnector::from(config).connect(name, stream).await;
-    connected.map_err(|error| format!("tls: {error}"))
+    connected.map_err(Error::Tls)
 }

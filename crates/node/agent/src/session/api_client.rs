@@ -8,6 +8,18 @@ use serde_json::Value;
 use tonic::Code;
 use tonic::transport::Channel;
 
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("no server is reachable")]
+    Disconnected,
+    #[error("the server did not respond in time")]
+    Timeout,
+    #[error("{}", .0.message())]
+    Status(#[from] tonic::Status),
+    #[error(transparent)]
+    Decode(#[from] serde_json::Error),
+}
+
 #[derive(Default)]
 pub struct ApiClient(Mutex<Option<ObjectServiceClient<Channel>>>);
 
@@ -22,10 +34,8 @@ impl ApiClient {
         *self.0.lock() = None;
     }
 
-    /// A client of the API, or an error message if there is no session.
-    pub fn client(&self) -> Result<ObjectServiceClient<Channel>, String> {
-        let client = self.0.lock().clone();
-        client.ok_or_else(|| "no server is reachable".to_owned())
+    pub fn client(&self) -> Result<ObjectServiceClient<Channel>, Error> {
+        self.0.lock().clone().ok_or(Error::Disconnected)
     }
 
     /// Gets a cluster-scoped object of version `v1` of its group, or `None` if it does not exist.
@@ -34,7 +44,7 @@ impl ApiClient {
         group: &str,
         resource: &str,
         name: &str,
-    ) -> Result<Option<T>, String> {
+    ) -> Result<Option<T>, Error> {
         let request = GetRequest {
             r#ref: Some(reference(group, resource, name)),
             allow_stale: false,
@@ -42,12 +52,10 @@ impl ApiClient {
         match self.client()?.get(request).await {
             Ok(answer) => {
                 let object = answer.into_inner().object.unwrap_or_default();
-                serde_json::from_slice(&object.json)
-                    .map(Some)
-                    .map_err(|error| error.to_string())
+                Ok(Some(serde_json::from_slice(&object.json)?))
             }
             Err(status) if status.code() == Code::NotFound => Ok(None),
-            Err(status) => Err(status.message().to_owned()),
+            Err(status) => Err(status.into()),
         }
     }
 
@@ -58,7 +66,7 @@ impl ApiClient {
         resource: &str,
         name: &str,
         object: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let request = ApplyRequest {
             r#ref: Some(reference(group, resource, name)),
             json: object.to_string().into(),
@@ -68,10 +76,8 @@ impl ApiClient {
                 ..Default::default()
             }),
         };
-        let applied = self.client()?.apply(request).await;
-        applied
-            .map(drop)
-            .map_err(|status| status.message().to_owned())
+        self.client()?.apply(request).await?;
+        Ok(())
     }
 }
 

@@ -90,11 +90,7 @@ impl Disks {
             Some((id, size.ok()?.ok()?))
         });
         let sizes = sizes.buffer_unordered(CONCURRENCY);
-        let sizes = async {
-            let sizes: BTreeMap<String, Disk> =
-                sizes.filter_map(std::future::ready).collect().await;
-            Ok(sizes)
-        };
+        let sizes = async { Ok(sizes.filter_map(std::future::ready).collect().await) };
         let sizes = self.containers.get(volumes.node.now_ms(), sizes).await?;
         for container in &mut usage.containers {
             container.disk = sizes.get(&container.id).copied();
@@ -115,29 +111,24 @@ impl Disks {
         let measure = async {
             // Volumes are mounted before the first container starts.
             let found = runtime.list(volumes.node.label_selector()).await?;
-            let running = found.iter().filter(|line| line.running);
-            let running = running.filter_map(|line| {
-                let is_pause = line.labels.get(labels::CONTAINER)? == labels::PAUSE;
-                line.labels.get(labels::POD_UID).filter(|_| !is_pause)
+            let running = found.iter().filter(|summary| summary.running);
+            let running = running.filter_map(|summary| {
+                let is_pause = summary.labels.get(labels::CONTAINER)? == labels::PAUSE;
+                summary.labels.get(labels::POD_UID).filter(|_| !is_pause)
             });
             let running: BTreeSet<&String> = running.collect();
             let mut pods = volumes.cache.desired_pods();
             pods.retain(|uid, _| running.contains(uid));
             let to_measure = pods.values().flat_map(|pod| {
-                pod.spec()
-                    .volumes
-                    .iter()
-                    .flatten()
-                    .filter_map(move |volume| volume_to_measure(volumes, pod, volume))
+                let all = pod.spec().volumes.iter().flatten();
+                all.filter_map(move |volume| volume_to_measure(volumes, pod, volume))
             });
             let measured = to_measure.map(|(volume, path)| async move {
                 let space = self.probes.space(path, volume.is_ephemeral).await?;
                 Some(VolumeUsage { space, ..volume })
             });
             let measured = stream::iter(measured.collect::<Vec<_>>()).buffered(CONCURRENCY);
-            let measured: Vec<VolumeUsage> =
-                measured.filter_map(std::future::ready).collect().await;
-            Ok(measured)
+            Ok(measured.filter_map(std::future::ready).collect().await)
         };
         self.volumes.get(volumes.node.now_ms(), measure).await
     }
@@ -154,8 +145,8 @@ fn volume_to_measure(
         claims::is_non_host_path(&volumes.cache, pod, claim)
             && !claims::is_block(&volumes.cache, pod, volume)
     };
-    let is_of_pod = volume.empty_dir.is_some() || volume.nfs.is_some();
-    if !claim.as_ref().map_or(is_of_pod, is_own) {
+    let is_inline = volume.empty_dir.is_some() || volume.nfs.is_some();
+    if !claim.as_ref().map_or(is_inline, is_own) {
         return None;
     }
     let medium = volume.empty_dir.as_ref().map(|it| it.medium.as_deref());
@@ -229,6 +220,7 @@ fn space(path: &Path, is_directory: bool) -> Option<Space> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::TempDir;
 
     #[tokio::test(start_paused = true)]
     async fn hanging_file_server_blocks_one_thread_and_times_out() {
@@ -248,13 +240,11 @@ mod tests {
 
     #[test]
     fn directory_usage_counts_only_its_files() {
-        let dir = std::env::temp_dir().join(format!("kontiki-space-{}", std::process::id()));
-        std::fs::create_dir_all(&dir).unwrap();
+        let dir = TempDir::new();
         std::fs::write(dir.join("file"), vec![1; 100_000]).unwrap();
         let (own, all) = (space(&dir, true).unwrap(), space(&dir, false).unwrap());
         assert!((100_000..200_000).contains(&own.used_bytes), "{own:?}");
         assert_eq!(own.capacity_bytes, all.capacity_bytes);
         assert!(space(&dir.join("absent"), false).is_none());
-        std::fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -96,11 +96,8 @@ const TRAFFIC: &[Metric<PodTraffic>] = metrics! {
 
 pub fn resource(usage: &Usage) -> String {
     let mut text = String::new();
-    add(
-        &mut text,
-        NODE,
-        [(String::new(), usage.node.at_ms, &usage.node)],
-    );
+    let node = (String::new(), usage.node.at_ms, &usage.node);
+    add(&mut text, NODE, [node]);
     let containers = usage.containers.iter().map(|it| {
         let labels = format!(
             "{{container={:?},namespace={:?},pod={:?}}}",
@@ -145,11 +142,8 @@ pub fn cadvisor(node: &NodeInfo, usage: &Usage) -> String {
         .clone()
         .filter(|(_, _, it)| it.stats.throttling.periods > 0);
     add(&mut text, THROTTLING, limited);
-    add(
-        &mut text,
-        DISKS,
-        containers.filter(|(_, _, it)| it.disk.is_some()),
-    );
+    let measured = containers.filter(|(_, _, it)| it.disk.is_some());
+    add(&mut text, DISKS, measured);
     let sent = usage.sent.iter().map(|it| {
         let labels = format!(
             "{{interface={:?},namespace={:?},pod={:?}}}",
@@ -164,11 +158,8 @@ pub fn cadvisor(node: &NodeInfo, usage: &Usage) -> String {
         gauge "machine_memory_bytes" "Amount of memory installed on the machine."
             => |it| it.capacity.memory_bytes.to_string(),
     };
-    add(
-        &mut text,
-        machine,
-        [(String::new(), usage.node.at_ms, node)],
-    );
+    let sample = (String::new(), usage.node.at_ms, node);
+    add(&mut text, machine, [sample]);
     text
 }
 
@@ -264,15 +255,12 @@ mod tests {
             ..ContainerUsage::default()
         });
         let text = resource(&usage);
-        assert!(
-            text.contains("\nnode_cpu_usage_seconds_total 1.500000000 0\n"),
-            "{text}"
-        );
-        let labels = "{container=\"main\",namespace=\"a\",pod=\"web\"}";
-        assert!(text.contains(&format!(
-            "\ncontainer_memory_working_set_bytes{labels} 0 0\n"
-        )));
-        let of_pod = "\npod_memory_working_set_bytes{namespace=\"a\",pod=\"web\"} 0 0\n";
-        assert!(text.contains(of_pod), "{text}");
+        for line in [
+            "node_cpu_usage_seconds_total 1.500000000 0",
+            "container_memory_working_set_bytes{container=\"main\",namespace=\"a\",pod=\"web\"} 0 0",
+            "pod_memory_working_set_bytes{namespace=\"a\",pod=\"web\"} 0 0",
+        ] {
+            assert!(text.lines().any(|it| it == line), "{line} in {text}");
+        }
     }
 }

@@ -19,16 +19,13 @@ pub fn summary(node: &NodeInfo, pressure: &NodePressure, usage: &Usage) -> Value
         pods.entry(&container.pod_uid).or_default().push(container);
     }
     let at_ms = usage.node.at_ms;
-    let (node_fs, image_fs) = (
-        disk(&node.data_dir, at_ms),
-        disk(&pressure.engine_dir(), at_ms),
-    );
+    let node_fs = disk(&node.data_dir, at_ms);
+    let image_fs = disk(&pressure.engine_dir(), at_ms);
     let pods = pods.into_values().map(|containers| {
         let mut pod = pod(&containers);
         add_disks(&mut pod, &containers, &usage.volumes, &node_fs, &image_fs);
-        let sent = usage.sent.iter();
-        let mut sent = sent.filter(|sent| sent.pod_uid == containers[0].pod_uid);
-        if let Some(sent) = sent.next() {
+        let uid = &containers[0].pod_uid;
+        if let Some(sent) = usage.sent.iter().find(|sent| sent.pod_uid == *uid) {
             pod["network"] = network(usage.node, std::slice::from_ref(&sent.traffic));
         }
         pod
@@ -78,8 +75,8 @@ fn add_disks(
     node_fs: &Value,
     image_fs: &Value,
 ) {
-    let part = |of: &Value, bytes: u64| {
-        let mut part = of.clone();
+    let part = |file_system: &Value, bytes: u64| {
+        let mut part = file_system.clone();
         part["usedBytes"] = bytes.into();
         // The inodes of a container are not counted.
         if let Some(fields) = part.as_object_mut() {
@@ -168,14 +165,14 @@ fn cpu(used: CpuMemoryUsage) -> Value {
     cpu
 }
 
-fn memory(used: CpuMemoryUsage, of: Option<u64>) -> Value {
+fn memory(used: CpuMemoryUsage, capacity: Option<u64>) -> Value {
     let mut memory = json!({
         "time": time::rfc3339(used.at_ms),
         "usageBytes": used.memory_bytes,
         "workingSetBytes": used.working_set_bytes,
     });
-    if let Some(of) = of {
-        memory["availableBytes"] = of.saturating_sub(used.working_set_bytes).into();
+    if let Some(capacity) = capacity {
+        memory["availableBytes"] = capacity.saturating_sub(used.working_set_bytes).into();
     }
     memory
 }

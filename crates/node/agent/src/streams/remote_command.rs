@@ -36,7 +36,6 @@ const MAX_POLL: Duration = Duration::from_secs(1);
 enum Terminal<'a> {
     Exec(&'a str),
     Container(&'a str),
-    None,
 }
 
 pub(super) async fn exec(
@@ -59,22 +58,10 @@ pub(super) async fn exec(
     if outbound.ready().await.is_err() {
         return Ok(());
     }
-    let terminal = if spec.tty {
-        Terminal::Exec(&exec)
-    } else {
-        Terminal::None
-    };
-    let input = spec.stdin.then_some(streams.input);
-    let passed = copy_streams(
-        &*server.runtime,
-        terminal,
-        inbound,
-        outbound,
-        input,
-        streams.output,
-    )
-    .await;
-    let status = match passed {
+    let terminal = spec.tty.then_some(Terminal::Exec(&exec));
+    let (input, output) = (spec.stdin.then_some(streams.input), streams.output);
+    let copied = copy_streams(&*server.runtime, terminal, inbound, outbound, input, output);
+    let status = match copied.await {
         Ok(()) => match wait_for_exit(&*server.runtime, &exec).await {
             Ok(0) => success(),
             Ok(code) => exited(&spec.argv, code),
@@ -106,22 +93,10 @@ pub(super) async fn attach(
     if outbound.ready().await.is_err() {
         return Ok(());
     }
-    let terminal = if tty {
-        Terminal::Container(&container.id)
-    } else {
-        Terminal::None
-    };
-    let input = spec.stdin.then_some(streams.input);
-    let passed = copy_streams(
-        &*server.runtime,
-        terminal,
-        inbound,
-        outbound,
-        input,
-        streams.output,
-    )
-    .await;
-    let status = match passed {
+    let terminal = tty.then_some(Terminal::Container(&container.id));
+    let (input, output) = (spec.stdin.then_some(streams.input), streams.output);
+    let copied = copy_streams(&*server.runtime, terminal, inbound, outbound, input, output);
+    let status = match copied.await {
         Ok(()) => success(),
         Err(Stop::TunnelClosed) => return Ok(()),
         Err(Stop::Engine(error)) => internal(&format!("error attaching to container: {error}")),
@@ -143,7 +118,7 @@ impl From<TunnelClosed> for Stop {
 
 async fn copy_streams(
     runtime: &dyn Runtime,
-    terminal: Terminal<'_>,
+    terminal: Option<Terminal<'_>>,
     inbound: &mut Inbound,
     outbound: &Outbound,
     input: Option<Input>,
@@ -228,13 +203,17 @@ fn read_size(data: &[u8]) -> Option<Size> {
 }
 
 /// Sets the terminal's size whenever the client's changes. Never returns.
-async fn resize(runtime: &dyn Runtime, terminal: Terminal<'_>, mut sizes: watch::Receiver<Size>) {
+async fn resize(
+    runtime: &dyn Runtime,
+    terminal: Option<Terminal<'_>>,
+    mut sizes: watch::Receiver<Size>,
+) {
     while sizes.changed().await.is_ok() {
         let size = *sizes.borrow_and_update();
         let resized = match terminal {
-            Terminal::Exec(exec) => runtime.exec_resize(exec, size).await,
-            Terminal::Container(id) => runtime.resize(id, size).await,
-            Terminal::None => Ok(()),
+            Some(Terminal::Exec(exec)) => runtime.exec_resize(exec, size).await,
+            Some(Terminal::Container(id)) => runtime.resize(id, size).await,
+            None => Ok(()),
         };
         if let Err(error) = resized {
             tracing::debug!(%error, "failed to resize a terminal");

@@ -125,28 +125,19 @@ fn is_current(current: &Path, files: &Files) -> bool {
 }
 
 fn count_files(dir: &Path) -> usize {
-    fs::read_dir(dir)
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| {
-            if entry.path().is_dir() {
-                count_files(&entry.path())
-            } else {
-                1
-            }
-        })
+    crate::files::list(dir)
+        .map(|path| if path.is_dir() { count_files(&path) } else { 1 })
         .sum()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::TempDir;
 
     #[test]
     fn write_replaces_all_files_atomically() {
-        let root = std::env::temp_dir().join(format!("kontiki-volume-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&root);
+        let root = TempDir::new();
         let mut files = Files::new();
         files.insert("token".into(), File::new("one", 0o600));
         files.insert("a/b".into(), File::new("deep", 0o644));
@@ -162,6 +153,5 @@ mod tests {
         let mode = fs::metadata(root.join("token")).unwrap().permissions();
         assert_eq!(mode.mode() & 0o777, 0o600);
         assert!(!root.join("a").exists() && !root.join(first).exists());
-        fs::remove_dir_all(&root).unwrap();
     }
 }

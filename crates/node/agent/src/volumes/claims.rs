@@ -13,8 +13,9 @@ use kontiki_apimachinery::volumes::{LOCAL_PATH, NODE_ATTRIBUTE, is_for, volume_o
 use kontiki_base::resources;
 
 use super::dirs::make_dir;
-use super::host_path;
+use super::{Error, host_path};
 use crate::cache::ObjectCache;
+use crate::files::with_path;
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
@@ -40,26 +41,23 @@ fn is_owned(claim: &PersistentVolumeClaim, pod: &Pod) -> bool {
 }
 
 /// The PersistentVolume of a claim, after checking that the two are bound to each other.
-pub fn volume(cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<PersistentVolume, String> {
+pub fn volume(cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<PersistentVolume, Error> {
     let found: Option<PersistentVolumeClaim> =
         cache.get(resources::PERSISTENT_VOLUME_CLAIMS, pod.namespace(), claim);
-    let found = found.ok_or_else(|| format!("persistentvolumeclaim \"{claim}\" not found"))?;
+    let found = found.ok_or_else(|| Error::NotFound("persistentvolumeclaim", claim.into()))?;
     if is_ephemeral(pod, claim) && !is_owned(&found, pod) {
-        let (namespace, name) = (pod.namespace(), pod.name());
-        return Err(format!(
-            "PVC {namespace}/{claim} was not created for pod {namespace}/{name} (pod is not owner)"
-        ));
+        let [claim, pod] = [claim, pod.name()].map(|name| format!("{}/{name}", pod.namespace()));
+        return Err(Error::NotOwner { claim, pod });
     }
     let name = volume_of(&found);
     if name.is_empty() {
-        return Err(format!("persistentvolumeclaim \"{claim}\" is not bound"));
+        return Err(Error::Unbound(claim.to_owned()));
     }
     let volume: Option<PersistentVolume> = cache.get(resources::PERSISTENT_VOLUMES, "", name);
-    let volume = volume.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
+    let volume = volume.ok_or_else(|| Error::NotFound("persistentvolume", name.into()))?;
     if !is_for(&volume, &found) {
-        return Err(format!(
-            "persistentvolume \"{name}\" is not bound to persistentvolumeclaim \"{claim}\""
-        ));
+        let (volume, claim) = (name.to_owned(), claim.to_owned());
+        return Err(Error::BoundElsewhere { volume, claim });
     }
     Ok(volume)
 }
@@ -67,12 +65,10 @@ pub fn volume(cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<PersistentV
 /// The handle of a local-path volume on this node. It becomes a directory name, so path traversal is rejected.
 fn handle<'a>(node: &NodeInfo, volume: &'a PersistentVolume) -> Option<&'a str> {
     let source = volume.spec.as_ref()?.csi.as_ref()?;
-    let attributes = source.volume_attributes.as_ref();
-    let at = attributes.and_then(|attributes| attributes.get(NODE_ATTRIBUTE));
+    let owner = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
     let handle = source.volume_handle.as_str();
-    let plain = !handle.is_empty() && !handle.starts_with('.') && !handle.contains('/');
-    let ours = source.driver == LOCAL_PATH && at == Some(&node.name);
-    (ours && plain).then_some(handle)
+    let is_plain = !handle.is_empty() && !handle.starts_with('.') && !handle.contains('/');
+    (source.driver == LOCAL_PATH && *owner == node.name && is_plain).then_some(handle)
 }
 
 fn dir(node: &NodeInfo) -> PathBuf {
@@ -84,30 +80,26 @@ pub fn host_path_of(
     cache: &ObjectCache,
     pod: &Pod,
     claim: &str,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, Error> {
     let volume = volume(cache, pod, claim)?;
     if let Some(handle) = handle(node, &volume) {
         return Ok(dir(node).join(handle));
     }
     let spec = volume.spec.unwrap_or_default();
-    let path = match (spec.host_path, spec.local) {
-        (Some(host), _) => host.path,
-        (_, Some(local)) => local.path,
-        _ => return Err("this kind of persistent volume is not supported on this node".into()),
-    };
-    Ok(PathBuf::from(path))
+    match (spec.host_path, spec.local) {
+        (Some(host), _) => Ok(host.path.into()),
+        (_, Some(local)) => Ok(local.path.into()),
+        _ => Err(Error::UnsupportedPersistentVolume),
+    }
 }
 
-pub fn ensure(node: &NodeInfo, cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<(), String> {
-    let (volume, path) = (
-        volume(cache, pod, claim)?,
-        host_path_of(node, cache, pod, claim)?,
-    );
-    let with_path = |error: std::io::Error| format!("{}: {error}", path.display());
+pub fn ensure(node: &NodeInfo, cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<(), Error> {
+    let volume = volume(cache, pod, claim)?;
+    let path = host_path_of(node, cache, pod, claim)?;
     if handle(node, &volume).is_some() {
         if !path.exists() {
-            fs::create_dir_all(dir(node)).map_err(with_path)?;
-            make_dir(&path, 0o777).map_err(with_path)?;
+            fs::create_dir_all(dir(node)).map_err(with_path(&path))?;
+            make_dir(&path, 0o777).map_err(with_path(&path))?;
         }
         return Ok(());
     }
@@ -118,13 +110,13 @@ pub fn ensure(node: &NodeInfo, cache: &ObjectCache, pod: &Pod, claim: &str) -> R
     if path.exists() {
         Ok(())
     } else {
-        Err(format!("path \"{}\" does not exist", path.display()))
+        Err(Error::MissingPath(path))
     }
 }
 
 /// Whether a volume of the pod is a device rather than a file system.
-pub fn is_block(cache: &ObjectCache, pod: &Pod, of_pod: &Volume) -> bool {
-    let claim = name(pod, of_pod);
+pub fn is_block(cache: &ObjectCache, pod: &Pod, pod_volume: &Volume) -> bool {
+    let claim = name(pod, pod_volume);
     let found = claim.and_then(|claim| volume(cache, pod, &claim).ok());
     let spec = found.and_then(|found| found.spec);
     spec.is_some_and(|spec| spec.volume_mode.as_deref() == Some("Block"))

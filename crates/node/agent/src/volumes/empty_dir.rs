@@ -8,7 +8,9 @@ use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, Pod};
 use kontiki_apimachinery::quantity::memory_bytes;
 use nix::mount::{MsFlags, mount};
 
+use super::Error;
 use super::dirs::{is_mounted, make_dir};
+use crate::containers::container_resources::limit_of;
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
@@ -19,26 +21,23 @@ pub fn ensure(
     source: &EmptyDirVolumeSource,
     root: &Path,
     group: Option<i64>,
-) -> Result<(), String> {
-    let to_message = |error: io::Error| error.to_string();
+) -> Result<(), Error> {
     let in_memory = match source.medium.as_deref().unwrap_or("") {
         "" => false,
         "Memory" => true,
-        other => return Err(format!("medium {other:?} is not supported")),
+        other => return Err(Error::UnsupportedMedium(other.to_owned())),
     };
-    let is_there = root.exists();
-    if in_memory && !is_mounted(root).map_err(to_message)? {
+    if in_memory && !is_mounted(root)? {
         let size = size_bytes(node, pod, source)?;
-        make_dir(root, 0o777).map_err(to_message)?;
-        mount_memory(root, size).map_err(to_message)?;
-    } else if is_there {
+        make_dir(root, 0o777)?;
+        mount_memory(root, size)?;
+    } else if root.exists() {
         return Ok(());
     }
-    make_dir(root, 0o777).map_err(to_message)?;
+    make_dir(root, 0o777)?;
     if let Some(group) = group {
-        chown(root, None, Some(group as u32)).map_err(to_message)?;
-        let mode = fs::Permissions::from_mode(0o2777);
-        fs::set_permissions(root, mode).map_err(to_message)?;
+        chown(root, None, Some(group as u32))?;
+        fs::set_permissions(root, fs::Permissions::from_mode(0o2777))?;
     }
     Ok(())
 }
@@ -59,30 +58,14 @@ pub(crate) fn in_memory(node: &NodeInfo, root: &Path) -> io::Result<()> {
 }
 
 /// The volume's `sizeLimit`, capped by the pod's and the node's memory (upstream's `SizeMemoryBackedVolumes`).
-fn size_bytes(node: &NodeInfo, pod: &Pod, source: &EmptyDirVolumeSource) -> Result<i128, String> {
-    let bytes = |text: &str| memory_bytes(text).map_err(|error| error.to_string());
-    let mut size = i128::from(node.capacity.memory_bytes);
-    let limits = pod
-        .spec()
-        .containers
-        .iter()
-        .filter_map(|container| {
-            let limits = container.resources.as_ref()?.limits.as_ref()?;
-            limits.get("memory")
-        })
-        .map(|limit| bytes(&limit.0))
-        .collect::<Result<Vec<_>, _>>()?;
-    let of_pod: i128 = limits.iter().sum();
-    let of_volume = match &source.size_limit {
-        Some(limit) => bytes(&limit.0)?,
-        None => 0,
-    };
-    for limit in [of_pod, of_volume] {
-        if limit > 0 {
-            size = size.min(limit);
-        }
-    }
-    Ok(size)
+fn size_bytes(node: &NodeInfo, pod: &Pod, source: &EmptyDirVolumeSource) -> Result<i128, Error> {
+    let containers = pod.spec().containers.iter();
+    let limits = containers.filter_map(|container| limit_of(&container.resources, "memory"));
+    let pod_limit: Result<i128, _> = limits.map(|limit| memory_bytes(&limit.0)).sum();
+    let size_limit = source.size_limit.as_ref();
+    let size_limit = size_limit.map_or(Ok(0), |limit| memory_bytes(&limit.0));
+    let limits = [pod_limit?, size_limit?].into_iter().filter(|it| *it > 0);
+    Ok(limits.fold(node.capacity.memory_bytes.into(), i128::min))
 }
 
 fn mount_memory(root: &Path, size_bytes: i128) -> io::Result<()> {

@@ -4,10 +4,12 @@ use std::fs;
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
+use super::Error;
 use super::dirs::make_dir;
+use crate::files::with_path;
 
 /// Creates the path if the volume's type asks for that, and checks its file type.
-pub(crate) fn ensure(path: &str, kind: &str) -> Result<(), String> {
+pub(crate) fn ensure(path: &str, kind: &str) -> Result<(), Error> {
     let path = Path::new(path);
     if !path.exists() {
         let made = match kind {
@@ -16,7 +18,7 @@ pub(crate) fn ensure(path: &str, kind: &str) -> Result<(), String> {
             "FileOrCreate" => fs::write(path, b""),
             _ => Ok(()),
         };
-        made.map_err(|error| format!("{}: {error}", path.display()))?;
+        made.map_err(with_path(path))?;
     }
     let found = fs::metadata(path).ok().map(|found| found.file_type());
     let is = |check: fn(&fs::FileType) -> bool| found.as_ref().is_some_and(check);
@@ -27,15 +29,12 @@ pub(crate) fn ensure(path: &str, kind: &str) -> Result<(), String> {
         "Socket" => (is(FileTypeExt::is_socket), "a socket file"),
         "CharDevice" => (is(FileTypeExt::is_char_device), "a character device"),
         "BlockDevice" => (is(FileTypeExt::is_block_device), "a block device"),
-        other => return Err(format!("{other} is an invalid volume type")),
+        other => return Err(Error::InvalidHostPathType(other.to_owned())),
     };
     if is_right {
         Ok(())
     } else {
-        Err(format!(
-            "hostPath type check failed: {} is not {expected}",
-            path.display()
-        ))
+        Err(Error::WrongHostPathType(path.to_owned(), expected))
     }
 }
 
@@ -44,22 +43,22 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
+    use crate::testing::TempDir;
 
     #[test]
     fn host_path_type_is_checked_and_existing_mode_is_kept() {
-        let dir = std::env::temp_dir().join(format!("kontiki-host-{}", std::process::id()));
+        let dir = TempDir::new();
         make_dir(&dir, 0o1777).unwrap();
         let at = |name: &str| dir.join(name).to_string_lossy().into_owned();
         ensure(&at(""), "DirectoryOrCreate").unwrap();
-        let mode = fs::metadata(&dir).unwrap().permissions().mode();
+        let mode = fs::metadata(&*dir).unwrap().permissions().mode();
         assert_eq!(mode & 0o7777, 0o1777, "it was there before");
         ensure(&at("new"), "FileOrCreate").unwrap();
         for kind in ["Directory", "DirectoryOrCreate", "Socket", "BlockDevice"] {
-            let reason = ensure(&at("new"), kind).unwrap_err();
+            let reason = ensure(&at("new"), kind).unwrap_err().to_string();
             assert!(reason.starts_with("hostPath type check failed"), "{reason}");
         }
         ensure("/dev/null", "CharDevice").unwrap();
         assert!(ensure(&at("none"), "Directory").is_err());
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

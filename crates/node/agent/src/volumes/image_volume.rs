@@ -7,10 +7,11 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
-use kontiki_runtime::Runtime;
 use nix::mount::{MsFlags, mount};
 
 use super::dirs::is_mounted;
+use super::{Error, VolumeError};
+use crate::files::with_path;
 use crate::images::{ImageError, ImageManager};
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
@@ -49,17 +50,8 @@ pub async fn ensure(
             ..Container::default()
         };
         let image = images.ensure(pod, &container_spec).await?;
-        if let Err(error) = mount_image(
-            &images.node,
-            &*images.runtime,
-            pod,
-            &volume.name,
-            &image.id,
-            &target,
-        )
-        .await
-        {
-            let text = format!("volume \"{}\" : {error}", volume.name);
+        if let Err(error) = mount_image(images, pod, &volume.name, &image.id).await {
+            let text = VolumeError::new(&volume.name, error).to_string();
             let message = format!("MountVolume.SetUp failed for {text}");
             images.events.warning(pod, None, "FailedMount", &message);
             return Err(ImageError {
@@ -72,21 +64,13 @@ pub async fn ensure(
     Ok(())
 }
 
-async fn mount_image(
-    node: &NodeInfo,
-    runtime: &dyn Runtime,
-    pod: &Pod,
-    name: &str,
-    id: &str,
-    target: &Path,
-) -> Result<(), String> {
-    let layers = runtime.layers(id).await;
-    let layers = layers.map_err(|error| error.to_string())?;
-    let mounted = match layers {
-        Some(layers) => fs::create_dir_all(target).and_then(|()| mount_layers(&layers, target)),
-        None => write_record(&record_path(node, pod, name), id),
+async fn mount_image(images: &ImageManager, pod: &Pod, name: &str, id: &str) -> Result<(), Error> {
+    let target = volume_dir(&images.node, pod, name);
+    let mounted = match images.runtime.layers(id).await? {
+        Some(layers) => fs::create_dir_all(&target).and_then(|()| mount_layers(&layers, &target)),
+        None => write_record(&record_path(&images.node, pod, name), id),
     };
-    mounted.map_err(|error| format!("{}: {error}", target.display()))
+    Ok(mounted.map_err(with_path(&target))?)
 }
 
 fn write_record(file: &Path, id: &str) -> std::io::Result<()> {
@@ -119,15 +103,8 @@ fn mount_layers(layers: &[PathBuf], target: &Path) -> std::io::Result<()> {
     if options.len() > OPTION_BYTES {
         return Err(std::io::Error::other("the image has too many layers"));
     }
-    let kind = Some("overlay");
-    mount(
-        kind,
-        target,
-        kind,
-        MsFlags::MS_RDONLY,
-        Some(options.as_str()),
-    )?;
-    Ok(())
+    let (kind, flags) = (Some("overlay"), MsFlags::MS_RDONLY);
+    Ok(mount(kind, target, kind, flags, Some(options.as_str()))?)
 }
 
 /// The engine's short link to a layer, which lets more layers fit into the mount options.

@@ -12,8 +12,9 @@ use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use tokio::process::Command;
 
-use super::{claims, dirs};
+use super::{Error, VolumeError, claims, dirs};
 use crate::cache::ObjectCache;
+use crate::files::with_path;
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 use crate::volumes::dirs::volume_dir;
@@ -38,8 +39,7 @@ impl NfsMount {
         }
         let mut arguments: Vec<OsString> = vec!["-t".into(), "nfs".into()];
         if !options.is_empty() {
-            arguments.push("-o".into());
-            arguments.push(options.join(",").into());
+            arguments.extend(["-o".into(), options.join(",").into()]);
         }
         let source = if server.contains(':') && !server.starts_with('[') {
             format!("[{server}]:{path}")
@@ -47,9 +47,7 @@ impl NfsMount {
             format!("{server}:{path}")
         };
         // A server name that starts with a dash must not be parsed as an option.
-        arguments.push("--".into());
-        arguments.push(source.into());
-        arguments.push(target.into());
+        arguments.extend(["--".into(), source.into(), target.into()]);
         arguments
     }
 }
@@ -71,15 +69,15 @@ fn nfs_mount(cache: &ObjectCache, pod: &Pod, volume: &Volume) -> Option<NfsMount
     })
 }
 
-/// Mounts those NFS volumes of a pod that are not mounted yet. An error names the volume.
-pub async fn ensure(node: &NodeInfo, cache: &ObjectCache, pod: &Pod) -> Result<(), String> {
+/// Mounts those NFS volumes of a pod that are not mounted yet.
+pub async fn ensure(node: &NodeInfo, cache: &ObjectCache, pod: &Pod) -> Result<(), VolumeError> {
     for volume in pod.used_volumes() {
         let Some(export) = nfs_mount(cache, pod, volume) else {
             continue;
         };
         let target = volume_dir(node, pod, &volume.name);
         let mounted = mount(&export, &target).await;
-        mounted.map_err(|error| format!("volume \"{}\" : {error}", volume.name))?;
+        mounted.map_err(|error| VolumeError::new(&volume.name, error))?;
     }
     Ok(())
 }
@@ -97,34 +95,31 @@ impl Drop for ProcessGroupGuard {
     }
 }
 
-async fn mount(export: &NfsMount, target: &Path) -> Result<(), String> {
-    let with_path = |error: std::io::Error| format!("{}: {error}", target.display());
-    if dirs::is_mount_point(target).map_err(with_path)? {
+async fn mount(export: &NfsMount, target: &Path) -> Result<(), Error> {
+    if dirs::is_mount_point(target).map_err(with_path(target))? {
         return Ok(());
     }
-    std::fs::create_dir_all(target).map_err(with_path)?;
-    let failed = |error: std::io::Error| format!("mount failed: {error}");
+    std::fs::create_dir_all(target).map_err(with_path(target))?;
     let mut command = Command::new("mount");
     command.args(export.arguments(target)).process_group(0);
     command.stdin(Stdio::null()).stdout(Stdio::null());
-    let child = command.stderr(Stdio::piped()).spawn().map_err(failed)?;
+    let child = command
+        .stderr(Stdio::piped())
+        .spawn()
+        .map_err(Error::Mount)?;
     let mut group = ProcessGroupGuard(child.id());
     let output = tokio::time::timeout(WAIT, child.wait_with_output()).await;
-    let output =
-        output.map_err(|_| "mount failed: the NFS server did not respond in time".to_owned())?;
+    let output = output.map_err(|_| Error::NfsTimeout)?;
     group.0 = None;
-    let output = output.map_err(failed)?;
+    let output = output.map_err(Error::Mount)?;
     if output.status.success() {
         return Ok(());
     }
     if !PROGRAMS.iter().any(|path| Path::new(path).exists()) {
-        return Err(
-            "mount failed: this node has no mount.nfs; install nfs-common (Debian, Ubuntu) or nfs-utils"
-                .to_owned(),
-        );
+        return Err(Error::NfsNotInstalled);
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(format!("mount failed: {}", stderr.trim()))
+    Err(Error::Mount(std::io::Error::other(stderr.trim())))
 }
 
 #[cfg(test)]

@@ -11,7 +11,7 @@ use std::{fs, io};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use nix::fcntl::OFlag;
 
-use super::{claims, nfs, sub_path};
+use super::{Error, VolumeError, claims, nfs, sub_path};
 use crate::csi;
 use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::VolumeManager;
@@ -30,8 +30,8 @@ struct OwnershipChange {
     trusts_root: bool,
 }
 
-/// Applies the pod's `fsGroup` to its persistent volumes. An error names the volume.
-pub async fn apply_fs_group(volumes: &VolumeManager, pod: &Pod) -> Result<(), String> {
+/// Applies the pod's `fsGroup` to its persistent volumes.
+pub async fn apply_fs_group(volumes: &VolumeManager, pod: &Pod) -> Result<(), VolumeError> {
     let context = pod.spec().security_context.clone().unwrap_or_default();
     let group = context.fs_group.and_then(|group| u32::try_from(group).ok());
     let Some(group) = group.filter(|_| volumes.node.writes_files) else {
@@ -49,9 +49,7 @@ pub async fn apply_fs_group(volumes: &VolumeManager, pod: &Pod) -> Result<(), St
         };
         let result = tokio::task::spawn_blocking(move || change.apply()).await;
         let result = result.unwrap_or_else(|error| Err(io::Error::other(error)));
-        result.map_err(|error| {
-            format!("volume \"{}\" : applyFSGroup failed: {error}", volume.name)
-        })?;
+        result.map_err(|error| VolumeError::new(&volume.name, Error::FsGroup(error)))?;
     }
     Ok(())
 }
@@ -103,16 +101,16 @@ impl OwnershipChange {
         Ok(())
     }
 
-    fn bits(&self, is_folder: bool) -> u32 {
+    fn bits(&self, is_dir: bool) -> u32 {
         let write = if self.is_read_only { 0 } else { WRITE };
-        READ | write | if is_folder { DIRECTORY } else { 0 }
+        READ | write | if is_dir { DIRECTORY } else { 0 }
     }
 
-    fn apply_to(&self, found: &OwnedFd, is_folder: bool) -> io::Result<()> {
+    fn apply_to(&self, found: &OwnedFd, is_dir: bool) -> io::Result<()> {
         let path = fd_path(found);
         // `chown` goes first, because it clears the setgid bit.
         chown(&path, None, Some(self.group))?;
-        let mode = fs::metadata(&path)?.permissions().mode() | self.bits(is_folder);
+        let mode = fs::metadata(&path)?.permissions().mode() | self.bits(is_dir);
         fs::set_permissions(&path, fs::Permissions::from_mode(mode))
     }
 }
@@ -127,10 +125,11 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
+    use crate::testing::TempDir;
 
     #[test]
     fn fs_group_applies_recursively_without_following_symlinks() {
-        let dir = std::env::temp_dir().join(format!("kontiki-share-{}", std::process::id()));
+        let dir = TempDir::new();
         let root = dir.join("volume");
         fs::create_dir_all(root.join("a/b")).unwrap();
         fs::write(root.join("a/b/file"), "x").unwrap();
@@ -150,6 +149,5 @@ mod tests {
         assert_eq!(mode("a/b") & 0o2770, 0o2770);
         let after = fs::metadata(dir.join("outside")).unwrap();
         assert_eq!(after.mode(), outside.mode());
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 use kontiki_base::resources;
 
+use super::Error;
 use super::atomic_writer::{File, Files};
 use crate::containers::downward_api::{PodAddresses, field, resource};
 use crate::pod::{PodExt as _, entries};
@@ -17,13 +18,12 @@ const DEFAULT_MODE: i32 = 0o644;
 /// The mode of tokens that only one user or group may read.
 const PRIVATE_MODE: u32 = 0o600;
 
-/// The files of a volume, or `None` if it does not project API objects.
 pub fn files(
     volumes: &VolumeManager,
     pod: &Pod,
     addresses: &PodAddresses,
     volume: &Volume,
-) -> Result<Option<Files>, String> {
+) -> Result<Files, Error> {
     let start = |mode: Option<i32>| Projection {
         volumes,
         pod,
@@ -51,9 +51,9 @@ pub fn files(
         }
         projection
     } else {
-        return Ok(None);
+        return Err(Error::UnsupportedVolume);
     };
-    Ok(Some(projection.files))
+    Ok(projection.files)
 }
 
 /// Collects the files of a volume.
@@ -66,7 +66,7 @@ struct Projection<'a> {
 }
 
 impl Projection<'_> {
-    fn add(&mut self, source: &VolumeProjection) -> Result<(), String> {
+    fn add(&mut self, source: &VolumeProjection) -> Result<(), Error> {
         if let Some(map) = &source.config_map {
             self.add_config_map(&map.name, map.items.as_deref(), map.optional)?;
         }
@@ -87,18 +87,15 @@ impl Projection<'_> {
         name: &str,
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
-    ) -> Result<(), String> {
-        let namespace = self.pod.namespace();
-        let map: Option<ConfigMap> =
-            self.volumes
-                .cache
-                .get(resources::CONFIG_MAPS, namespace, name);
+    ) -> Result<(), Error> {
+        let (cache, namespace) = (&self.volumes.cache, self.pod.namespace());
+        let map: Option<ConfigMap> = cache.get(resources::CONFIG_MAPS, namespace, name);
         let data = map.as_ref().map(|map| {
             let texts = entries(map.data.as_ref()).map(|(key, text)| (&**key, text.as_bytes()));
             let binary = entries(map.binary_data.as_ref()).map(|(key, bytes)| (&**key, &*bytes.0));
             texts.chain(binary).collect()
         });
-        self.select(data, items, optional, &format!("configmap \"{name}\""))
+        self.select(data, items, optional, "configmap", name)
     }
 
     fn add_secret(
@@ -106,7 +103,7 @@ impl Projection<'_> {
         name: &str,
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Error> {
         let namespace = self.pod.namespace();
         let secret: Option<Secret> = self.volumes.cache.get(resources::SECRETS, namespace, name);
         let data = secret.as_ref().map(|secret| {
@@ -114,7 +111,7 @@ impl Projection<'_> {
                 .map(|(key, bytes)| (&**key, &*bytes.0))
                 .collect()
         });
-        self.select(data, items, optional, &format!("secret \"{name}\""))
+        self.select(data, items, optional, "secret", name)
     }
 
     /// Adds all keys of an object as files, or the listed ones at their paths.
@@ -123,34 +120,26 @@ impl Projection<'_> {
         data: Option<BTreeMap<&str, &[u8]>>,
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
-        object: &str,
-    ) -> Result<(), String> {
+        kind: &'static str,
+        name: &str,
+    ) -> Result<(), Error> {
         let is_optional = optional == Some(true);
-        let Some(data) = data else {
-            return if is_optional {
-                Ok(())
-            } else {
-                Err(format!("{object} not found"))
-            };
+        let data = match data {
+            Some(data) => data,
+            None if is_optional => return Ok(()),
+            None => return Err(Error::NotFound(kind, name.to_owned())),
         };
         let Some(items) = items.filter(|items| !items.is_empty()) else {
-            let mode = self.mode as u32;
-            let all = data
-                .into_iter()
-                .map(|(key, bytes)| (key.to_owned(), File::new(bytes, mode)));
-            self.files.extend(all);
+            for (key, bytes) in data {
+                self.insert(key, None, bytes);
+            }
             return Ok(());
         };
         for item in items {
             match data.get(item.key.as_str()) {
                 Some(bytes) => self.insert(&item.path, item.mode, *bytes),
                 None if is_optional => {}
-                None => {
-                    return Err(format!(
-                        "{object} references non-existent key: {}",
-                        item.key
-                    ));
-                }
+                None => return Err(Error::MissingKey(kind, name.to_owned(), item.key.clone())),
             }
         }
         Ok(())
@@ -162,14 +151,14 @@ impl Projection<'_> {
     }
 
     /// Adds fields of the pod and resources of its containers (the downward API).
-    fn add_fields(&mut self, items: Option<&[DownwardAPIVolumeFile]>) -> Result<(), String> {
+    fn add_fields(&mut self, items: Option<&[DownwardAPIVolumeFile]>) -> Result<(), Error> {
         for item in items.unwrap_or_default() {
             let text = match (&item.field_ref, &item.resource_field_ref) {
                 (Some(reference), _) => field(self.pod, self.addresses, &reference.field_path)?,
                 (None, Some(reference)) => {
                     let name = reference.container_name.as_deref().unwrap_or("");
                     let container = self.pod.container(name);
-                    let container = container.ok_or(format!("no container {name:?}"))?;
+                    let container = container.ok_or(Error::UnknownContainer(name.to_owned()))?;
                     resource(&self.volumes.node, container, reference)?
                 }
                 (None, None) => String::new(),
@@ -180,9 +169,9 @@ impl Projection<'_> {
     }
 
     /// Adds a token that was fetched before (`tokens`). Only the pod's user and group may read it, if the pod has these.
-    fn add_token(&mut self, source: &ServiceAccountTokenProjection) -> Result<(), String> {
+    fn add_token(&mut self, source: &ServiceAccountTokenProjection) -> Result<(), Error> {
         let token = self.volumes.tokens.get(self.pod, source);
-        let token = token.ok_or("failed to fetch token")?;
+        let token = token.ok_or(Error::MissingToken)?;
         let owner = only_user(self.pod);
         let mode = if owner.is_some() || self.pod.fs_group().is_some() {
             PRIVATE_MODE
@@ -200,12 +189,12 @@ impl Projection<'_> {
 
 /// The user that all containers of the pod run as, or `None` if that is unknown or they differ.
 fn only_user(pod: &Pod) -> Option<u32> {
-    let of_pod = pod.spec().security_context.as_ref();
-    let of_pod = of_pod.and_then(|context| context.run_as_user);
+    let pod_level = pod.spec().security_context.as_ref();
+    let pod_level = pod_level.and_then(|context| context.run_as_user);
     let all = pod.init_containers().iter().chain(&pod.spec().containers);
     let mut users = all.map(|container| {
         let own = container.security_context.as_ref();
-        own.and_then(|context| context.run_as_user).or(of_pod)
+        own.and_then(|context| context.run_as_user).or(pod_level)
     });
     let first = users.next()??;
     let is_one = users.all(|user| user == Some(first));
@@ -229,9 +218,9 @@ mod tests {
         assert_eq!(user(json!({"containers": [plain]})), None);
         assert_eq!(user(json!({"containers": [as_user(5), plain]})), None);
         assert_eq!(user(json!({"containers": [as_user(5), as_user(6)]})), None);
-        let of_pod = json!({"runAsUser": 5});
+        let pod_level = json!({"runAsUser": 5});
         let spec = json!({
-            "securityContext": of_pod,
+            "securityContext": pod_level,
             "initContainers": [plain],
             "containers": [as_user(5), plain],
         });

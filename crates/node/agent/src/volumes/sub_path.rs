@@ -18,6 +18,16 @@ use nix::sys::stat::{Mode, fchmod, mkdirat};
 /// `openat2` fails with `EAGAIN` if a concurrent rename may have affected the lookup. It is retried this often.
 const ATTEMPTS: usize = 64;
 
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("subPath {0:?} must stay within its volume")]
+    NotRelative(String),
+    #[error("subPath {0:?} leads out of its volume")]
+    Escapes(String),
+    #[error("subPath {0:?}: {1}")]
+    Io(String, #[source] io::Error),
+}
+
 /// Opens a path beneath `root`. Symbolic links are followed, but one that leads outside is an error.
 fn open(root: impl AsFd, path: &Path, flags: OFlag) -> nix::Result<OwnedFd> {
     let resolve = ResolveFlag::RESOLVE_BENEATH | ResolveFlag::RESOLVE_NO_MAGICLINKS;
@@ -92,19 +102,17 @@ fn find(root: &Path, within: &Path) -> io::Result<OwnedFd> {
 }
 
 /// Bind-mounts a path within a volume at `target`. Fails if the path leads outside of the volume.
-pub fn expose(root: &Path, within: &str, target: &Path) -> Result<(), String> {
+pub fn expose(root: &Path, within: &str, target: &Path) -> Result<(), Error> {
     let path = Path::new(within);
     let is_plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);
     if !path.components().all(is_plain) {
-        return Err(format!("subPath {within:?} must stay within its volume"));
+        return Err(Error::NotRelative(within.to_owned()));
     }
     let found = find(root, path).map_err(|error| match error.raw_os_error() {
-        Some(code) if code == Errno::EXDEV as i32 => {
-            format!("subPath {within:?} leads out of its volume")
-        }
-        _ => format!("subPath {within:?}: {error}"),
+        Some(code) if code == Errno::EXDEV as i32 => Error::Escapes(within.to_owned()),
+        _ => Error::Io(within.to_owned(), error),
     })?;
-    bind(&found, target).map_err(|error| format!("subPath {within:?}: {error}"))
+    bind(&found, target).map_err(|error| Error::Io(within.to_owned(), error))
 }
 
 fn bind(found: &OwnedFd, target: &Path) -> io::Result<()> {
@@ -133,10 +141,10 @@ mod tests {
     use nix::fcntl::{RenameFlags, renameat2};
 
     use super::*;
+    use crate::testing::TempDir;
 
-    fn dir(name: &str) -> PathBuf {
-        let dir = std::env::temp_dir().join(format!("kontiki-{name}-{}", std::process::id()));
-        let _ = fs::remove_dir_all(&dir);
+    fn dir() -> TempDir {
+        let dir = TempDir::new();
         fs::create_dir_all(dir.join("volume")).unwrap();
         fs::create_dir_all(dir.join("outside/secret")).unwrap();
         dir
@@ -148,7 +156,7 @@ mod tests {
 
     #[test]
     fn symlinks_must_stay_within_the_volume() {
-        let dir = dir("sub-path");
+        let dir = dir();
         let root = dir.join("volume");
         fs::create_dir_all(root.join("real/deep")).unwrap();
         symlink("real", root.join("inner")).unwrap();
@@ -161,13 +169,12 @@ mod tests {
             assert!(at(path).is_err(), "{path}");
         }
         assert!(!dir.join("outside/new").exists());
-        fs::remove_dir_all(&dir).unwrap();
     }
 
     #[test]
     fn symlink_swap_race_never_escapes_the_volume() {
         const LOOKS: usize = 10_000;
-        let dir = dir("race");
+        let dir = dir();
         let root = dir.join("volume");
         fs::create_dir_all(root.join("a/secret")).unwrap();
         symlink("../outside", root.join("b")).unwrap();
@@ -192,6 +199,5 @@ mod tests {
         });
         assert!(!dir.join("outside/secret/secret").exists());
         assert!(n_within > 0, "some lookups must succeed");
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

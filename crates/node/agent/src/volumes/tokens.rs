@@ -17,10 +17,12 @@ use kontiki_proto::node::{RequestTokenRequest, RequestTokenResponse};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 
+use super::{Error, VolumeError};
 use crate::cache::ObjectCache;
 use crate::config::Identity;
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
+use crate::session::api_client;
 
 /// The time after which a token is renewed even if it is valid for longer.
 const MAX_AGE_MS: u64 = 24 * 3600 * 1000;
@@ -79,7 +81,7 @@ struct CachedToken {
     renew_at_ms: u64,
     /// When it was requested, by this node's clock.
     requested_ms: u64,
-    /// `TokenManager::authorities` at that time.
+    /// `TokenManager::ca_digest` at that time.
     ca_digest: Arc<str>,
 }
 
@@ -123,17 +125,15 @@ impl TokenManager {
 
     /// The token of a projection, or `None` before [`TokenManager::prepare`] has fetched it.
     pub fn get(&self, pod: &Pod, projection: &ServiceAccountTokenProjection) -> Option<String> {
-        let cached = self.cached.lock();
-        cached
-            .get(&TokenKey::new(pod, projection))
-            .map(|cached| cached.token.clone())
+        let key = TokenKey::new(pod, projection);
+        Some(self.cached.lock().get(&key)?.token.clone())
     }
 
     /// When the first of a pod's tokens is to be renewed, in Unix milliseconds; none while there is none.
     pub fn renew_at_ms(&self, pod: &Pod) -> Option<u64> {
         let cached = self.cached.lock();
-        let of_pod = cached.iter().filter(|(key, _)| key.pod_uid == pod.uid());
-        of_pod.map(|(_, cached)| cached.renew_at_ms).min()
+        let pod_tokens = cached.iter().filter(|(key, _)| key.pod_uid == pod.uid());
+        pod_tokens.map(|(_, cached)| cached.renew_at_ms).min()
     }
 
     /// Whether the clock has been set back since one of the pod's tokens was requested. Such a token may not be valid yet.
@@ -146,7 +146,7 @@ impl TokenManager {
 
     /// Fetches missing tokens for the pod's volumes, and renews those that are due. Fails, with the name of the first volume,
     /// only if a token is missing: a failed renewal is retried later while the old token is still valid.
-    pub async fn prepare(&self, node: &NodeInfo, pod: &Pod) -> Result<(), String> {
+    pub async fn prepare(&self, node: &NodeInfo, pod: &Pod) -> Result<(), VolumeError> {
         let mut all = Ok(());
         for (volume, projection) in projections(pod) {
             let key = TokenKey::new(pod, projection);
@@ -164,21 +164,17 @@ impl TokenManager {
                 (Ok(fresh), _) => {
                     self.cached.lock().insert(key, fresh);
                 }
-                (Err(reason), Some(cached)) if now_ms < cached.expires_ms => {
-                    tracing::warn!(
-                        reason,
-                        pod = pod.name(),
-                        "failed to renew a token; retrying"
-                    );
+                (Err(error), Some(cached)) if now_ms < cached.expires_ms => {
+                    tracing::warn!(%error, pod = pod.name(), "failed to renew a token; retrying");
                     self.postpone(&key, now_ms + RETRY_MS);
                 }
-                (Err(reason), cached) => {
+                (Err(error), cached) => {
                     self.postpone(&key, now_ms + RETRY_MS);
-                    let what = match cached {
-                        Some(_) => "token expired and refresh failed",
-                        None => "failed to fetch token",
+                    let error = match cached {
+                        Some(_) => Error::RefreshToken(error),
+                        None => Error::FetchToken(error),
                     };
-                    all = all.and(Err(format!("volume \"{volume}\" : {what}: {reason}")));
+                    all = all.and(Err(VolumeError::new(volume, error)));
                 }
             }
         }
@@ -191,9 +187,9 @@ impl TokenManager {
         node: &NodeInfo,
         pod: &Pod,
         projection: &ServiceAccountTokenProjection,
-    ) -> Result<(String, u64), String> {
-        let fetched = self.fetch(node, pod, &TokenKey::new(pod, projection)).await;
-        let fetched = fetched.map_err(|reason| format!("failed to fetch token: {reason}"))?;
+    ) -> Result<(String, u64), api_client::Error> {
+        let key = TokenKey::new(pod, projection);
+        let fetched = self.fetch(node, pod, &key).await?;
         Ok((fetched.token, fetched.expires_ms))
     }
 
@@ -218,13 +214,12 @@ impl TokenManager {
         node: &NodeInfo,
         pod: &Pod,
         key: &TokenKey,
-    ) -> Result<CachedToken, String> {
+    ) -> Result<CachedToken, api_client::Error> {
         let issuer = self.issuer.lock().clone();
-        let issuer = issuer.ok_or("no server is reachable")?;
+        let issuer = issuer.ok_or(api_client::Error::Disconnected)?;
         let (requested_ms, ca_digest) = (node.now_ms(), self.ca_digest.lock().clone());
         let answer = tokio::time::timeout(REQUEST_TIMEOUT, issuer.issue(key.request(pod))).await;
-        let answer = answer.map_err(|_| "the server did not respond in time")?;
-        let issued = answer.map_err(|status| status.message().to_owned())?;
+        let issued = answer.map_err(|_| api_client::Error::Timeout)??;
         let expires_ms = u64::try_from(issued.expires_unix_ms).unwrap_or_default();
         // If the replica's clock is ahead, its date would postpone the renewal.
         let life_ms = key.expiration_s.unsigned_abs().saturating_mul(1000);

@@ -102,23 +102,23 @@ impl Plugins {
             .collect()
     }
 
-    fn record_path(&self, port: &PodAttachment) -> PathBuf {
-        let name = format!("{}_{}.json", port.pod_uid, port.sandbox);
+    fn record_path(&self, attachment: &PodAttachment) -> PathBuf {
+        let name = format!("{}_{}.json", attachment.pod_uid, attachment.sandbox);
         self.paths.state_dir.join(name)
     }
 
     /// Whether the plugins were given a pod's host ports. If its record has no `ports`, nftables rules open them instead.
-    pub fn handles_ports(&self, port: &PodAttachment) -> bool {
-        read(&self.record_path(port)).is_some_and(|record| record["ports"].is_array())
+    pub fn handles_ports(&self, attachment: &PodAttachment) -> bool {
+        read(&self.record_path(attachment)).is_some_and(|record| record["ports"].is_array())
     }
 
     /// Connects a pod, unless it is connected already, and returns its address.
-    pub async fn add(&self, port: &PodAttachment) -> Result<Ipv4Addr> {
+    pub async fn add(&self, attachment: &PodAttachment) -> Result<Ipv4Addr> {
         let PodAttachment {
             pod_uid, sandbox, ..
-        } = port;
+        } = attachment;
         let _guard = self.lock_pod(pod_uid).await;
-        let record_path = self.record_path(port);
+        let record_path = self.record_path(attachment);
         if let Some(address) = read(&record_path).and_then(|record| address(&record["result"])) {
             return Ok(address);
         }
@@ -128,17 +128,17 @@ impl Plugins {
         }
         let network = request::network(&self.paths.config_dir)?;
         let mut record = json!({
-            "sandbox": sandbox, "network": network, "ports": request::ports(&port.host_ports),
+            "sandbox": sandbox, "network": network, "ports": request::ports(&attachment.host_ports),
             "args": format!(
                 "IgnoreUnknown=1;K8S_POD_NAMESPACE={};K8S_POD_NAME={};K8S_POD_INFRA_CONTAINER_ID={sandbox};\
                  K8S_POD_UID={pod_uid}",
-                port.pod_namespace, port.pod_name
+                attachment.pod_namespace, attachment.pod_name
             ),
         });
         // Write the record first, so that an interrupted ADD is undone too.
         fs::create_dir_all(&self.paths.state_dir).map_err(failed)?;
         write_record(&record_path, &record)?;
-        let namespace = netns::hold(&record_path, port.pid).map_err(|error| {
+        let namespace = netns::hold(&record_path, attachment.pid).map_err(|error| {
             failed(format!(
                 "failed to bind-mount the pod's network namespace: {error}"
             ))
@@ -155,8 +155,8 @@ impl Plugins {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
             text => text.map_err(failed)?,
         };
-        // A truncated record contains nothing to revert.
-        let record: Value = serde_json::from_slice(&record).unwrap_or_default();
+        // A corrupt record contains nothing to revert.
+        let record = parse(record_path, &record).unwrap_or_default();
         let namespace = netns::find(record_path).unwrap_or_default();
         let plugins = record["network"]["plugins"].as_array();
         for plugin in plugins.into_iter().flatten().rev() {
@@ -225,14 +225,14 @@ impl Plugins {
         let output = output
             .map_err(|_| failed(format!("{kind} timed out")))?
             .map_err(failed)?;
-        let answer: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+        let output_json: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         if output.status.success() {
-            return Ok(answer);
+            return Ok(output_json);
         }
-        let message = answer["msg"]
+        let message = output_json["msg"]
             .as_str()
             .unwrap_or("failed without an error message");
-        let details = answer["details"].as_str().unwrap_or_default();
+        let details = output_json["details"].as_str().unwrap_or_default();
         Err(failed(format!("{kind}: {message} {details}").trim_end()))
     }
 }
@@ -247,7 +247,19 @@ fn write_record(record_path: &Path, record: &Value) -> Result<()> {
 }
 
 fn read(record_path: &Path) -> Option<Value> {
-    serde_json::from_slice(&fs::read(record_path).ok()?).ok()
+    match fs::read(record_path) {
+        Ok(json) => parse(record_path, &json),
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        Err(error) => {
+            tracing::warn!(%error, path = %record_path.display(), "failed to read a CNI record");
+            None
+        }
+    }
+}
+
+fn parse(record_path: &Path, json: &[u8]) -> Option<Value> {
+    let log = |error: &serde_json::Error| tracing::warn!(%error, path = %record_path.display(), "ignoring a corrupt CNI record");
+    serde_json::from_slice(json).inspect_err(log).ok()
 }
 
 fn pod_of(record_path: &Path) -> Option<String> {

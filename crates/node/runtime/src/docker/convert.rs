@@ -40,13 +40,10 @@ pub fn container(found: ContainerInspectResponse) -> Container {
             error,
         },
     };
+    let name = found.name.unwrap_or_default();
     Container {
         id: found.id.unwrap_or_default(),
-        name: found
-            .name
-            .unwrap_or_default()
-            .trim_start_matches('/')
-            .to_owned(),
+        name: name.trim_start_matches('/').to_owned(),
         labels: config.labels.unwrap_or_default().into_iter().collect(),
         state: container_state,
         pid: state.pid.unwrap_or(0).max(0) as u32,
@@ -77,10 +74,7 @@ pub fn image(found: ImageInspect) -> Image {
         id: found.id.unwrap_or_default(),
         tags: found.repo_tags.unwrap_or_default(),
         digests: found.repo_digests.unwrap_or_default(),
-        user: found
-            .config
-            .and_then(|config| config.user)
-            .unwrap_or_default(),
+        user: found.config.and_then(|it| it.user).unwrap_or_default(),
         size_bytes: found.size.unwrap_or(0).max(0) as u64,
     }
 }
@@ -102,16 +96,9 @@ fn is_at_least(version: &str, least: (u32, u32)) -> bool {
 /// The directories of an image's layers. This needs the storage driver `overlay2`, which nearly all older engines use.
 pub fn layers(found: ImageInspect) -> Result<Vec<PathBuf>> {
     let driver = found.graph_driver.unwrap_or_default();
-    let dirs = |name: &str| {
-        driver
-            .data
-            .get(name)
-            .map(String::as_str)
-            .unwrap_or_default()
-    };
-    let all = [dirs("UpperDir"), dirs("LowerDir")];
-    let all: Vec<PathBuf> = all
-        .iter()
+    let all: Vec<PathBuf> = ["UpperDir", "LowerDir"]
+        .into_iter()
+        .filter_map(|name| driver.data.get(name))
         .flat_map(|it| it.split(':'))
         .filter(|it| !it.is_empty())
         .map(PathBuf::from)
@@ -298,10 +285,8 @@ mod tests {
             throttled_periods: 3,
             throttled_ns: 700,
         };
-        assert_eq!(
-            (first.working_set_bytes, first.throttling),
-            (90, throttling)
-        );
+        assert_eq!(first.working_set_bytes, 90);
+        assert_eq!(first.throttling, throttling);
         assert_eq!((first.rss_bytes, first.cache_bytes), (60, 30));
     }
 

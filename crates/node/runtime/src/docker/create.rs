@@ -184,9 +184,7 @@ fn cdi_devices(names: &[String]) -> Option<Vec<DeviceRequest>> {
 }
 
 fn to_map(map: &std::collections::BTreeMap<String, String>) -> HashMap<String, String> {
-    map.iter()
-        .map(|(name, value)| (name.clone(), value.clone()))
-        .collect()
+    map.clone().into_iter().collect()
 }
 
 #[cfg(test)]
@@ -248,10 +246,8 @@ mod tests {
             ..ContainerResources::default()
         };
         let changed = update(resources);
-        assert_eq!(
-            (changed.cpu_shares, changed.cpu_quota),
-            (Some(512), Some(-1))
-        );
+        assert_eq!(changed.cpu_shares, Some(512));
+        assert_eq!(changed.cpu_quota, Some(-1));
         assert_eq!((changed.memory, changed.memory_swap), (None, None));
         let limited = update(ContainerResources {
             memory_bytes: Some(64 << 20),

@@ -8,7 +8,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{CALL_TIMEOUT, Docker, convert_error, hijack};
+use super::{CALL_TIMEOUT, Docker, hijack};
 use crate::{AttachSpec, ExecSpec, Result, Size, Streams};
 
 /// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells use. Kubernetes has no such
@@ -66,10 +66,7 @@ impl Docker {
             ..ExecConfig::default()
         };
         let client = self.client(CALL_TIMEOUT).await?;
-        let created = client
-            .create_exec(id, config)
-            .await
-            .map_err(convert_error)?;
+        let created = client.create_exec(id, config).await?;
         Ok(created.id)
     }
 
@@ -85,15 +82,12 @@ impl Docker {
             h: size.height.into(),
         };
         let client = self.client(CALL_TIMEOUT).await?;
-        client
-            .resize_exec(exec, options)
-            .await
-            .map_err(convert_error)
+        Ok(client.resize_exec(exec, options).await?)
     }
 
     pub(super) async fn exec_code_inner(&self, exec: &str) -> Result<Option<i32>> {
         let client = self.client(CALL_TIMEOUT).await?;
-        let found = client.inspect_exec(exec).await.map_err(convert_error)?;
+        let found = client.inspect_exec(exec).await?;
         let code = found.exit_code.filter(|_| found.running != Some(true));
         Ok(code.map(|code| code as i32))
     }
@@ -115,6 +109,6 @@ impl Docker {
         };
         let client = self.client(CALL_TIMEOUT).await?;
         let resized = client.resize_container_tty(id, options).await;
-        resized.map_err(convert_error)
+        Ok(resized?)
     }
 }

@@ -5,17 +5,25 @@
 
 use k8s_openapi::api::core::v1::{FileKeySelector, Pod};
 
+use crate::containers::Error;
 use crate::node::NodeInfo;
 use crate::volumes::dirs::volume_dir;
 use crate::volumes::sub_path;
 
 const FILE_BYTES: u64 = 1 << 20;
 
+#[derive(Debug, PartialEq, thiserror::Error)]
+#[error("line {line}: {reason}")]
+pub struct SyntaxError {
+    line: usize,
+    reason: &'static str,
+}
+
 pub(super) fn value(
     node: &NodeInfo,
     pod: &Pod,
     reference: &FileKeySelector,
-) -> Result<Option<String>, String> {
+) -> Result<Option<String>, Error> {
     let FileKeySelector { key, path, .. } = reference;
     let is_optional = reference.optional == Some(true);
     let root = volume_dir(node, pod, &reference.volume_name);
@@ -24,25 +32,24 @@ pub(super) fn value(
         Err(error) if is_optional && error.kind() == std::io::ErrorKind::NotFound => {
             return Ok(None);
         }
-        Err(error) => return Err(format!("couldn't read environment file {path:?}: {error}")),
+        Err(error) => return Err(Error::ReadEnvFile(path.clone(), error)),
     };
     let text = String::from_utf8_lossy(&text);
-    let found =
-        find(&text, key).map_err(|reason| format!("environment file {path:?}: {reason}"))?;
-    match found {
-        None if !is_optional => Err(format!("couldn't find key {key} in file {path:?}")),
-        found => Ok(found),
-    }
+    let found = find(&text, key).map_err(|error| Error::ParseEnvFile(path.clone(), error))?;
+    let (key, object) = (key.clone(), format!("file {path:?}"));
+    super::require(found, reference.optional, Error::MissingKey { key, object })
 }
 
 /// The first value of a key. All lines before it must be well-formed.
-fn find(text: &str, key: &str) -> Result<Option<String>, String> {
+fn find(text: &str, key: &str) -> Result<Option<String>, SyntaxError> {
     let mut rest = text;
     while !rest.is_empty() {
         let before = &text[..text.len() - rest.len()];
         // Line numbers are only computed for errors, because there may be a million lines.
-        let to_error =
-            |reason: &str| format!("line {}: {reason}", before.matches('\n').count() + 1);
+        let to_error = |reason| SyntaxError {
+            line: before.matches('\n').count() + 1,
+            reason,
+        };
         let line = rest.split('\n').next().unwrap_or_default();
         let after_line = rest.get(line.len() + 1..).unwrap_or_default();
         let content = line.trim_start_matches([' ', '\t']).trim_end_matches('\r');
@@ -110,7 +117,7 @@ mod tests {
         let text = "\n".repeat(FILE_BYTES as usize);
         assert_eq!(find(&text, "A"), Ok(None));
         let error = find(&(text + "word"), "A").unwrap_err();
-        assert_eq!(error, "line 1048577: expected '='");
+        assert_eq!(error.to_string(), "line 1048577: expected '='");
     }
 
     #[test]

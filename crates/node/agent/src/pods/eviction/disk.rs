@@ -6,11 +6,12 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_apimachinery::quantity::memory_bytes;
 use kontiki_runtime::{Runtime, labels};
 
+use crate::containers::container_resources::limit_of;
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 use crate::volumes::dirs::VOLUMES;
@@ -35,9 +36,9 @@ impl DiskUsage {
 pub(super) async fn used(node: &NodeInfo, runtime: &dyn Runtime, pod: &Arc<Pod>) -> DiskUsage {
     let mut containers = BTreeMap::new();
     let found = runtime.list(node.pod_label_selector(pod.uid())).await;
-    for line in found.unwrap_or_default() {
-        let name = line.labels.get(labels::CONTAINER).cloned();
-        let disk = runtime.disk(&line.id).await.unwrap_or_default();
+    for summary in found.unwrap_or_default() {
+        let name = summary.labels.get(labels::CONTAINER).cloned();
+        let disk = runtime.disk(&summary.id).await.unwrap_or_default();
         *containers.entry(name.unwrap_or_default()).or_default() +=
             disk.root_bytes + disk.log_bytes;
     }
@@ -104,22 +105,18 @@ pub(super) async fn over_limit(
     pod: &Arc<Pod>,
 ) -> Option<String> {
     let bytes = |limit: &Quantity| memory_bytes(&limit.0).unwrap_or(0).max(0) as u64;
-    let limited = |volume: &k8s_openapi::api::core::v1::Volume| {
+    let limited = |volume: &Volume| {
         let limit = volume.empty_dir.as_ref()?.size_limit.clone()?;
         (bytes(&limit) > 0).then_some((volume.name.clone(), limit))
     };
     let all = pod.spec().volumes.iter().flatten();
     let volume_limits: Vec<(String, Quantity)> = all.filter_map(limited).collect();
-    let container_limits: Vec<(String, Quantity)> = pod
-        .spec()
-        .containers
-        .iter()
-        .filter_map(|container| {
-            let limits = container.resources.as_ref()?.limits.as_ref()?;
-            let limit = limits.get("ephemeral-storage")?.clone();
-            Some((container.name.clone(), limit))
-        })
-        .collect();
+    let container_limit = |container: &Container| {
+        let limit = limit_of(&container.resources, "ephemeral-storage")?;
+        Some((container.name.clone(), limit.clone()))
+    };
+    let containers = pod.spec().containers.iter();
+    let container_limits: Vec<_> = containers.filter_map(container_limit).collect();
     if volume_limits.is_empty() && container_limits.is_empty() {
         return None;
     }
@@ -141,10 +138,10 @@ pub(super) async fn over_limit(
         ));
     }
     let all_limited = container_limits.len() == pod.spec().containers.len();
-    let of_pod: u64 = container_limits.iter().map(|(_, limit)| bytes(limit)).sum();
-    if all_limited && usage.total() > of_pod {
+    let pod_limit: u64 = container_limits.iter().map(|(_, limit)| bytes(limit)).sum();
+    if all_limited && usage.total() > pod_limit {
         return Some(format!(
-            "Pod ephemeral local storage usage exceeds the total limit of containers {of_pod}. "
+            "Pod ephemeral local storage usage exceeds the total limit of containers {pod_limit}. "
         ));
     }
     let mut over = container_limits.iter();
@@ -158,15 +155,15 @@ pub(super) async fn over_limit(
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::testing::TempDir;
 
     #[test]
     fn size_is_recursive_and_ignores_symlinks() {
-        let dir = std::env::temp_dir().join(format!("kontiki-size-{}", std::process::id()));
+        let dir = TempDir::new();
         fs::create_dir_all(dir.join("a/b")).unwrap();
         fs::write(dir.join("a/b/file"), vec![1; 100_000]).unwrap();
         std::os::unix::fs::symlink("/usr", dir.join("link")).unwrap();
         let bytes = size(&dir);
         assert!((100_000..200_000).contains(&bytes), "{bytes}");
-        fs::remove_dir_all(&dir).unwrap();
     }
 }

@@ -18,14 +18,29 @@ const MAX_MANIFESTS: usize = 256;
 /// Upstream's annotation with the uid of a static pod.
 const HASH: &str = "kubernetes.io/config.hash";
 
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Read(#[from] std::io::Error),
+    /// Only the first line is shown, because the others quote the manifest.
+    #[error("{}", .0.to_string().lines().next().unwrap_or_default())]
+    Yaml(#[from] serde_saphyr::Error),
+    #[error("expected apiVersion v1 and kind Pod")]
+    NotAPod,
+    /// Holds the API server's validation message.
+    #[error("{0}")]
+    Invalid(String),
+    #[error(transparent)]
+    Decode(#[from] serde_json::Error),
+}
+
 /// The pods of a directory by uid. `logged_errors` makes sure that each error is logged only once.
 pub(super) fn read(
     node: &NodeInfo,
     dir: &Path,
     logged_errors: &mut BTreeMap<PathBuf, String>,
 ) -> BTreeMap<String, Arc<Pod>> {
-    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.path()).collect();
+    let mut paths: Vec<PathBuf> = crate::files::list(dir).collect();
     let is_hidden = |path: &Path| {
         path.file_name()
             .is_some_and(|name| name.as_encoded_bytes()[0] == b'.')
@@ -36,7 +51,7 @@ pub(super) fn read(
     logged_errors.retain(|path, _| paths.contains(path));
     let mut found = BTreeMap::new();
     for path in paths {
-        match read_one(node, &path) {
+        match read_one(node, &path).map_err(|error| error.to_string()) {
             Ok(pod) => {
                 logged_errors.remove(&path);
                 found.insert(pod.metadata.uid.clone().unwrap_or_default(), Arc::new(pod));
@@ -52,26 +67,22 @@ pub(super) fn read(
     found
 }
 
-fn read_one(node: &NodeInfo, path: &Path) -> Result<Pod, String> {
+fn read_one(node: &NodeInfo, path: &Path) -> Result<Pod, Error> {
     let mut text = String::new();
-    let file = fs::File::open(path).map_err(|error| error.to_string())?;
-    let read = file.take(REQUEST_BYTES as u64).read_to_string(&mut text);
-    read.map_err(|error| error.to_string())?;
+    let mut file = fs::File::open(path)?.take(REQUEST_BYTES as u64);
+    file.read_to_string(&mut text)?;
     pod(&node.name, &path.to_string_lossy(), &text)
 }
 
 /// Completes a manifest like upstream: the pod is named after its node, and its uid is a hash of its content.
-fn pod(node_name: &str, path: &str, text: &str) -> Result<Pod, String> {
-    let mut value: Value = serde_saphyr::from_str(text).map_err(|error| {
-        let text = error.to_string();
-        text.lines().next().unwrap_or_default().to_owned()
-    })?;
+fn pod(node_name: &str, path: &str, text: &str) -> Result<Pod, Error> {
+    let mut value: Value = serde_saphyr::from_str(text)?;
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
-        return Err("expected apiVersion v1 and kind Pod".to_owned());
+        return Err(Error::NotAPod);
     }
     let kind =
         kontiki_kinds::by_resource(kontiki_base::resources::PODS).expect("Pod is a built-in kind");
-    kind.check(&mut value)?;
+    kind.check(&mut value).map_err(Error::Invalid)?;
     let mut hash = Sha256::new();
     for part in [node_name, path, &value.to_string()] {
         hash.update(part.as_bytes());
@@ -99,9 +110,9 @@ fn pod(node_name: &str, path: &str, text: &str) -> Result<Pod, String> {
     }
     kind.default(&mut value);
     if let Some(error) = kind.validate(&value, None).first() {
-        return Err(format!("{}: {}", error.field, error.body()));
+        return Err(Error::Invalid(format!("{}: {}", error.field, error.body())));
     }
-    serde_json::from_value(value).map_err(|error| error.to_string())
+    Ok(serde_json::from_value(value)?)
 }
 
 #[cfg(test)]
@@ -132,7 +143,7 @@ mod tests {
                 "containers",
             ),
         ] {
-            let error = pod("n1", "p", text).unwrap_err();
+            let error = pod("n1", "p", text).unwrap_err().to_string();
             assert!(error.contains(reason), "{text}: {error}");
         }
     }

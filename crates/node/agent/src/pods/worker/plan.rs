@@ -10,7 +10,7 @@ use kontiki_runtime::{Container, ContainerResources, ContainerState, labels};
 
 use super::pod_containers::{ContainerExt as _, PodContainers};
 use crate::containers::container_resources;
-use crate::pod::{PodExt as _, is_sidecar};
+use crate::pod::{PodExt as _, is_sidecar, log_name};
 
 /// First wait before a restart after the immediate one (kubelet's `backOffPeriod`).
 const INITIAL_BACKOFF_MS: u64 = 10_000;
@@ -130,22 +130,12 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
         return true;
     }
     let code = |spec: &Spec| pod_containers.newest(&spec.name)?.exit_code();
-    let failed = |init: &Spec| {
-        code(init)
-            .is_some_and(|code| code != 0 && !should_restart(init, pod.restart_policy(), code))
-    };
-    if pod
-        .init_containers()
-        .iter()
-        .any(|init| !is_sidecar(init) && failed(init))
-    {
-        return true;
-    }
-    let containers = &pod.spec().containers;
+    let mut inits = pod.init_containers().iter();
     let is_over = |spec: &Spec| {
         code(spec).is_some_and(|code| !should_restart(spec, pod.restart_policy(), code))
     };
-    containers.iter().all(is_over)
+    inits.any(|init| !is_sidecar(init) && code(init) != Some(0) && is_over(init))
+        || pod.spec().containers.iter().all(is_over)
 }
 
 struct Planner<'a> {
@@ -175,27 +165,22 @@ impl Planner<'_> {
         for running in self.containers.running() {
             let name = running.container();
             if running.created_ms < since {
-                self.end(
-                    running,
-                    format!("Stopping container {name}: its sandbox is gone"),
-                );
+                let message = format!("Stopping container {name}: its sandbox is gone");
+                self.stop(running, message);
             } else if let Some(reason) = self.state.kill_requests.get(&running.id) {
                 let (id, reason) = (running.id.clone(), reason.clone());
                 self.plan.steps.push(Step::Stop { id, reason });
             } else if self.image_changed(running) {
                 let message = format!("Container {name} definition changed, will be restarted");
-                self.end(running, message);
+                self.stop(running, message);
             } else {
                 self.resize(running);
             }
         }
         for spec in self.pod.ephemeral_containers() {
             // Ephemeral containers are never restarted.
-            if self
-                .containers
-                .newest(&spec.name)
-                .is_none_or(|found| found.state == ContainerState::Created)
-            {
+            let newest = self.containers.newest(&spec.name);
+            if newest.is_none_or(|found| found.state == ContainerState::Created) {
                 self.start(&spec);
             }
         }
@@ -219,14 +204,12 @@ impl Planner<'_> {
 
     fn stop_all(&mut self) {
         for running in self.containers.running() {
-            self.end(
-                running,
-                format!("Stopping container {}", running.container()),
-            );
+            let message = format!("Stopping container {}", running.container());
+            self.stop(running, message);
         }
     }
 
-    fn end(&mut self, container: &Container, message: String) {
+    fn stop(&mut self, container: &Container, message: String) {
         let grace_s = self.state.eviction_grace_s;
         self.plan.steps.push(Step::Stop {
             id: container.id.clone(),
@@ -239,17 +222,16 @@ impl Planner<'_> {
         let Some(desired) = desired_resources(self.pod, running) else {
             return;
         };
-        let waits = self.state.resize.as_ref();
-        if waits.is_some_and(|resize| self.now_ms < resize.retry_ms) {
+        let backoff = self.state.resize.as_ref();
+        if backoff.is_some_and(|resize| self.now_ms < resize.retry_ms) {
             return;
         }
-        let (name, has) = (running.container(), running.resources);
-        let cpu = (desired.cpu_shares, desired.cpu_quota_us) != (has.cpu_shares, has.cpu_quota_us);
-        let memory = desired.memory_bytes != has.memory_bytes;
-        let policies = self
-            .pod
-            .container(name)
-            .and_then(|spec| spec.resize_policy.as_ref());
+        let (name, current) = (running.container(), running.resources);
+        let cpu = (desired.cpu_shares, desired.cpu_quota_us)
+            != (current.cpu_shares, current.cpu_quota_us);
+        let memory = desired.memory_bytes != current.memory_bytes;
+        let spec = self.pod.container(name);
+        let policies = spec.and_then(|spec| spec.resize_policy.as_ref());
         let restarts = policies.into_iter().flatten().any(|policy| {
             let changes = (policy.resource_name == "cpu" && cpu)
                 || (policy.resource_name == "memory" && memory);
@@ -257,13 +239,10 @@ impl Planner<'_> {
         });
         if restarts {
             let message = format!("Container {name} resize requires restart");
-            self.end(running, message);
+            self.stop(running, message);
         } else {
-            let id = running.id.clone();
-            self.plan.steps.push(Step::Resize {
-                id,
-                resources: desired,
-            });
+            let (id, resources) = (running.id.clone(), desired);
+            self.plan.steps.push(Step::Resize { id, resources });
         }
     }
 
@@ -276,28 +255,19 @@ impl Planner<'_> {
     /// Runs init containers in order. Returns whether the regular containers may run.
     fn inits_done(&mut self) -> bool {
         let pod = self.pod;
-        let any_started = pod
-            .spec()
-            .containers
-            .iter()
-            .any(|spec| self.containers.current(&spec.name).is_some());
+        let mut regular = pod.spec().containers.iter();
+        let any_started = regular.any(|spec| self.containers.current(&spec.name).is_some());
         for init in pod.init_containers() {
+            let current = self.containers.current(&init.name);
             if is_sidecar(init) {
                 self.keep_running(init);
-                let running = self
-                    .containers
-                    .current(&init.name)
-                    .filter(|it| it.state.is_running());
+                let running = current.filter(|it| it.state.is_running());
                 let started = running.is_some_and(|it| is_started(init, it, self.state));
                 if !started && !any_started {
                     return false;
                 }
             } else if !any_started {
-                match self
-                    .containers
-                    .current(&init.name)
-                    .map(|found| &found.state)
-                {
+                match current.map(|found| &found.state) {
                     Some(ContainerState::Exited { code: 0, .. }) => {}
                     Some(ContainerState::Running { .. }) => return false,
                     Some(ContainerState::Exited { finished_ms, .. }) => {
@@ -330,32 +300,21 @@ impl Planner<'_> {
 
     fn restart(&mut self, spec: &Spec, finished_ms: u64) {
         let restarts = self.state.restarts.get(&spec.name);
-        let Some(at_ms) = restarts.and_then(|waits| waits.not_before(finished_ms, self.now_ms))
+        let Some(at_ms) = restarts.and_then(|backoff| backoff.not_before(finished_ms, self.now_ms))
         else {
             self.start(spec);
             return;
         };
-        let delay_s = restarts.map_or(0, |waits| waits.delay_ms / 1000);
+        let delay_s = restarts.map_or(0, |backoff| backoff.delay_ms / 1000);
         let delay = if delay_s < 60 {
             format!("{delay_s}s")
         } else {
             format!("{}m{}s", delay_s / 60, delay_s % 60)
         };
-        let message = format!(
-            "back-off {delay} restarting failed container={} pod={}_{}({})",
-            spec.name,
-            self.pod.name(),
-            self.pod.namespace(),
-            self.pod.uid()
-        );
-        self.wait(
-            spec,
-            Waiting {
-                reason: "CrashLoopBackOff",
-                message,
-            },
-            at_ms,
-        );
+        let (name, pod) = (&spec.name, log_name(self.pod));
+        let message = format!("back-off {delay} restarting failed container={name} pod={pod}");
+        let reason = "CrashLoopBackOff";
+        self.wait(spec, Waiting { reason, message }, at_ms);
     }
 
     fn start(&mut self, spec: &Spec) {
@@ -378,11 +337,7 @@ impl Planner<'_> {
 
     fn wait(&mut self, spec: &Spec, waiting: Waiting, until_ms: u64) {
         self.plan.waiting.insert(spec.name.clone(), waiting);
-        let wake = self
-            .plan
-            .wake_ms
-            .map_or(until_ms, |wake| wake.min(until_ms));
-        self.plan.wake_ms = Some(wake);
+        self.plan.wake_ms = Some(self.plan.wake_ms.unwrap_or(u64::MAX).min(until_ms));
     }
 }
 
@@ -418,8 +373,8 @@ impl RestartBackoff {
 
     pub fn after_restart(previous: Option<Self>, now_ms: u64) -> Self {
         let delay_ms = match previous {
-            Some(waits) if now_ms.saturating_sub(waits.updated_ms) <= RESET_MS => {
-                (waits.delay_ms * 2).min(MAX_BACKOFF_MS)
+            Some(backoff) if now_ms.saturating_sub(backoff.updated_ms) <= RESET_MS => {
+                (backoff.delay_ms * 2).min(MAX_BACKOFF_MS)
             }
             _ => INITIAL_BACKOFF_MS,
         };

@@ -131,24 +131,15 @@ impl Worker {
 
 /// The pod with the resources in its status, which are those allocated before the agent restarted.
 pub(super) fn allocated(pod: &Arc<Pod>) -> Arc<Pod> {
-    let status = pod.status.as_ref();
-    let mut statuses = status
-        .map(|status| {
-            status
-                .container_statuses
-                .iter()
-                .flatten()
-                .chain(status.init_container_statuses.iter().flatten())
-        })
-        .into_iter()
-        .flatten()
-        .filter(|it| it.resources.is_some())
-        .peekable();
-    if statuses.peek().is_none() {
+    let Some(status) = &pod.status else {
         return Arc::clone(pod);
-    }
+    };
+    let statuses = status
+        .container_statuses
+        .iter()
+        .chain(&status.init_container_statuses);
     let mut old = Pod::clone(pod);
-    for status in statuses {
+    for status in statuses.flatten().filter(|it| it.resources.is_some()) {
         if let Some(container) = containers(&mut old).find(|it| it.name == status.name) {
             container.resources = status.resources.clone();
         }

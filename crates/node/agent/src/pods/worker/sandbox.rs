@@ -13,89 +13,99 @@ use crate::containers::{etc_files, spec};
 use crate::images;
 use crate::network::services::protocol;
 use crate::pod::PodExt as _;
+use crate::session::api_client;
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("the runtime does not support user namespaces of pods")]
+    UserNamespaces,
+    #[error("failed to get sandbox runtime: {0}")]
+    GetRuntimeClass(#[from] api_client::Error),
+    #[error("failed to get sandbox runtime: RuntimeClass {0:?} not found")]
+    MissingRuntimeClass(String),
+    #[error("the pod's network could not be set up")]
+    NotConnected,
+    #[error(transparent)]
+    Network(#[from] kontiki_network::Error),
+    #[error(transparent)]
+    Hostname(#[from] etc_files::FqdnTooLong),
+    #[error(transparent)]
+    WriteEtc(#[from] std::io::Error),
+}
 
 impl Worker {
     /// The runtime handler of the pod's RuntimeClass; empty for the engine's default.
-    async fn runtime(&self) -> Result<String, String> {
+    async fn runtime(&self) -> Result<String, Error> {
         let name = self.pod.spec().runtime_class_name.as_deref();
         let Some(name) = name.filter(|name| !name.is_empty()) else {
             return Ok(String::new());
         };
         let api_client = &self.deps.volumes.api_client;
         let found = api_client.get("node.k8s.io", "runtimeclasses", name).await;
-        let found: RuntimeClass = found
-            .map_err(|reason| format!("failed to get sandbox runtime: {reason}"))?
-            .ok_or_else(|| {
-                format!("failed to get sandbox runtime: RuntimeClass {name:?} not found")
-            })?;
+        let found: RuntimeClass = found?.ok_or_else(|| Error::MissingRuntimeClass(name.into()))?;
         Ok(found.handler)
     }
 
     /// Creates the pause container, starts it, and connects it to the network.
     pub(super) async fn create_sandbox(&mut self, attempt: u32) -> Result<(), RuntimeError> {
-        if self.pod.spec().host_users == Some(false) {
-            // The engine maps users for all of its containers or for none.
-            return self.fail_sandbox("the runtime does not support user namespaces of pods");
-        }
-        let runtime = match self.runtime().await {
-            Ok(runtime) => runtime,
-            Err(reason) => return self.fail_sandbox(&reason),
-        };
-        if !self.pod.on_host_network() {
-            match self.deps.network.pod_network.allocate(self.pod.uid()) {
-                Ok(Some(address)) => self.set_pod_ip(address),
-                // CNI plugins only choose an address when the pod is connected.
-                Ok(None) => self.addresses.pod_ip.clear(),
-                Err(error) => return self.fail_sandbox(&error.to_string()),
-            }
-        }
-        let hostname = match self.write_etc() {
-            Ok(hostname) => hostname,
-            Err(reason) => return self.fail_sandbox(&reason),
+        let (runtime, hostname) = match self.prepare_sandbox().await {
+            Ok(prepared) => prepared,
+            Err(error) => return self.fail_sandbox(error),
         };
         if let Err(error) = images::ensure_pause(self.deps.runtime.as_ref()).await {
-            return self.fail_sandbox(&error.to_string());
+            return self.fail_sandbox(error);
         }
         let (deps, pod, addresses) = (&self.deps, &self.pod, &self.addresses);
         let spec = spec::pause(&deps.node, pod, attempt, addresses, &hostname, &runtime);
         let id = match self.create(&spec).await {
-            Err(error @ RuntimeError::Refused(_)) => return self.fail_sandbox(&error.to_string()),
+            Err(error @ RuntimeError::Refused(_)) => return self.fail_sandbox(error),
             created => created?,
         };
         if let Err(error) = self.deps.runtime.start(&id).await {
             self.deps.runtime.remove(&id).await?;
-            return self.fail_sandbox(&error.to_string());
+            return self.fail_sandbox(error);
         }
         // This also connects it to the network.
         self.inspect(&id).await?;
-        if let Err(reason) = self.adopt_sandbox().await {
-            return self.fail_sandbox(&reason);
+        if let Err(error) = self.adopt_sandbox().await {
+            return self.fail_sandbox(error);
         }
         if self.connected.as_ref() != Some(&id) {
-            return self.fail_sandbox("the pod's network could not be set up");
+            return self.fail_sandbox(Error::NotConnected);
         }
         Ok(())
     }
 
+    /// Allocates the pod's address and writes its files. Returns its runtime handler and its host name.
+    async fn prepare_sandbox(&mut self) -> Result<(String, String), Error> {
+        if self.pod.spec().host_users == Some(false) {
+            // The engine maps users for all of its containers or for none.
+            return Err(Error::UserNamespaces);
+        }
+        let runtime = self.runtime().await?;
+        if !self.pod.on_host_network() {
+            match self.deps.network.pod_network.allocate(self.pod.uid())? {
+                Some(address) => self.set_pod_ip(address),
+                // CNI plugins only choose an address when the pod is connected.
+                None => self.addresses.pod_ip = None,
+            }
+        }
+        Ok((runtime, self.write_etc()?))
+    }
+
     /// Writes the pod's files in `/etc`. Returns its host name.
-    fn write_etc(&self) -> Result<String, String> {
+    fn write_etc(&self) -> Result<String, Error> {
         let domain = self.deps.network.settings().domain;
         let hostname = etc_files::effective_hostname(&self.pod, &domain)?;
         if self.deps.node.writes_files {
-            let written = spec::write_etc(
-                &self.deps.events,
-                &self.deps.network,
-                &self.pod,
-                &self.addresses,
-                &hostname,
-            );
-            written.map_err(|error| error.to_string())?;
+            let (events, network) = (&self.deps.events, &self.deps.network);
+            spec::write_etc(events, network, &self.pod, &self.addresses, &hostname)?;
         }
         Ok(hostname)
     }
 
-    fn fail_sandbox(&self, reason: &str) -> Result<(), RuntimeError> {
-        let message = format!("Failed to create pod sandbox: {reason}");
+    fn fail_sandbox(&self, error: impl std::error::Error) -> Result<(), RuntimeError> {
+        let message = format!("Failed to create pod sandbox: {error}");
         self.record_warning(None, "FailedCreatePodSandBox", &message);
         Err(RuntimeError::Refused(message))
     }
@@ -107,7 +117,7 @@ impl Worker {
         pid: u32,
         address: Option<Ipv4Addr>,
     ) -> kontiki_network::Result<Ipv4Addr> {
-        let port = PodAttachment {
+        let attachment = PodAttachment {
             pod_uid: self.pod.uid().to_owned(),
             pod_namespace: self.pod.namespace().to_owned(),
             pod_name: self.pod.name().to_owned(),
@@ -120,18 +130,17 @@ impl Worker {
             // The pod's address is known now, so apply policies before any container runs.
             self.deps.network.apply_policies().await?;
         }
-        self.deps.network.pod_network.attach(&port).await
+        self.deps.network.pod_network.attach(&attachment).await
     }
 
     fn set_pod_ip(&mut self, address: Ipv4Addr) {
-        let ipv6 = self.deps.network.pod_network.ipv6_address(address);
-        self.addresses.pod_ip = address.to_string();
-        self.addresses.pod_ipv6 = ipv6.map(|ip| ip.to_string()).unwrap_or_default();
+        self.addresses.pod_ip = Some(address);
+        self.addresses.pod_ipv6 = self.deps.network.pod_network.ipv6_address(address);
     }
 
     /// Connects the running sandbox to the network, unless that is done already. The address of a sandbox from before a restart
     /// of the agent is in its label.
-    pub(super) async fn adopt_sandbox(&mut self) -> Result<(), String> {
+    pub(super) async fn adopt_sandbox(&mut self) -> Result<(), Error> {
         let Some(sandbox) = self.containers.running_sandbox() else {
             return Ok(());
         };
@@ -147,10 +156,10 @@ impl Worker {
         let (id, pid) = (sandbox.id.clone(), sandbox.pid);
         if let Some(address) = address {
             self.deps.network.pod_network.adopt(self.pod.uid(), address);
-            self.addresses.pod_ip = address.to_string();
+            self.addresses.pod_ip = Some(address);
         }
-        let attached = self.attach(id.clone(), pid, address).await;
-        self.set_pod_ip(attached.map_err(|error| error.to_string())?);
+        let attached = self.attach(id.clone(), pid, address).await?;
+        self.set_pod_ip(attached);
         if address.is_none() {
             // The pod's files were written before its address was known.
             self.write_etc()?;

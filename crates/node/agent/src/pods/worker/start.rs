@@ -56,8 +56,8 @@ impl Worker {
         );
         let mut container_spec = match container_spec {
             Ok(container_spec) => container_spec,
-            Err(message) => {
-                self.failed_start(spec, "CreateContainerConfigError", &message);
+            Err(error) => {
+                self.failed_start(spec, "CreateContainerConfigError", &error.to_string());
                 return Ok(());
             }
         };
@@ -79,7 +79,7 @@ impl Worker {
         // The sandbox may have ended while the image was pulled.
         self.containers
             .running_sandbox()
-            .filter(|now| now.id == sandbox)?;
+            .filter(|current| current.id == sandbox)?;
         image.map_err(|error| self.wait_for_image(spec, error)).ok()
     }
 
@@ -94,9 +94,9 @@ impl Worker {
 
     /// Whether a container is still wanted as it was when its start was planned.
     fn should_start(&self, spec: &Spec) -> bool {
-        let is_other = |now: &Spec| now.image != spec.image;
+        let is_changed = |current: &Spec| current.image != spec.image;
         let is_over = self.is_terminating() || self.state.failed.is_some();
-        !is_over && !self.pod.container(&spec.name).is_some_and(is_other)
+        !is_over && !self.pod.container(&spec.name).is_some_and(is_changed)
     }
 
     /// Awaits a slow step of a container's start, and keeps reconciling the rest of the pod meanwhile. Returns `None` if the
@@ -170,11 +170,8 @@ impl Worker {
         };
         let text = format!("Created container: {}", spec.name);
         self.record_normal(name, "Created", &text);
-        let is_restart = self
-            .containers
-            .newest(&spec.name)
-            .is_some_and(|last| last.exit_code().is_some());
-        if is_restart {
+        let last = self.containers.newest(&spec.name);
+        if last.is_some_and(|last| last.exit_code().is_some()) {
             METRICS.agent_container_restarts_total.inc();
             let previous = self.state.restarts.get(&spec.name).copied();
             let backoff = RestartBackoff::after_restart(previous, self.now_ms());
@@ -227,7 +224,7 @@ impl Worker {
         };
         self.waiting.insert(spec.name.clone(), waiting);
         self.state.in_post_start = Some(id.to_owned());
-        let (deps, pod_ip) = (Arc::clone(&self.deps), self.addresses.pod_ip.clone());
+        let (deps, pod_ip) = (Arc::clone(&self.deps), self.addresses.pod_ip_text());
         let hook = check::hook(&deps.node, &*deps.runtime, spec, id, &pod_ip, hook);
         let result = self.while_reconciling(spec, hook).await;
         self.state.in_post_start = None;

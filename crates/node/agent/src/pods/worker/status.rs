@@ -40,28 +40,18 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
     if inputs.state.keeps_status {
         return inputs.last.clone();
     }
-    let spec = pod.spec();
     let done = initialized(pod, inputs.containers);
-    let inits: Vec<_> = pod
-        .init_containers()
-        .iter()
-        .map(|init| container_status(inputs, init, true))
-        .collect();
-    let mut containers: Vec<_> = spec
-        .containers
-        .iter()
-        .map(|container| container_status(inputs, container, false))
-        .collect();
-    let ephemerals: Vec<_> = pod
-        .ephemeral_containers()
-        .iter()
-        .map(|container| ContainerStatus {
-            // Ephemeral containers do not count for readiness.
-            ready: false,
-            started: None,
-            ..container_status(inputs, container, false)
-        })
-        .collect();
+    let statuses = |specs: &[Spec], is_init: bool| -> Vec<_> {
+        let status = |spec| container_status(inputs, spec, is_init);
+        specs.iter().map(status).collect()
+    };
+    let inits = statuses(pod.init_containers(), true);
+    let mut containers = statuses(&pod.spec().containers, false);
+    let mut ephemerals = statuses(&pod.ephemeral_containers(), false);
+    for status in &mut ephemerals {
+        // Ephemeral containers do not count for readiness.
+        (status.ready, status.started) = (false, None);
+    }
     let phase = phase(inputs, &inits, &containers);
     if phase == PodPhase::Failed && done {
         containers.iter_mut().for_each(mark_terminated);
@@ -71,13 +61,13 @@ pub fn status(inputs: &StatusInputs<'_>) -> PodStatus {
     status
         .qos_class
         .get_or_insert_with(|| qos_class(pod).to_owned());
-    status.host_ip = Some(inputs.addresses.host_ip.clone());
+    status.host_ip = Some(inputs.addresses.host_ip.to_string());
     let host_ips = inputs.addresses.host_ips();
-    status.host_ips = Some(host_ips.map(|ip| HostIP { ip: ip.clone() }).collect());
-    if !inputs.addresses.pod_ip.is_empty() {
-        status.pod_ip = Some(inputs.addresses.pod_ip.clone());
+    status.host_ips = Some(host_ips.map(|ip| HostIP { ip: ip.to_string() }).collect());
+    if let Some(ip) = inputs.addresses.pod_ip {
+        status.pod_ip = Some(ip.to_string());
         let pod_ips = inputs.addresses.pod_ips();
-        status.pod_ips = Some(pod_ips.map(|ip| PodIP { ip: ip.clone() }).collect());
+        status.pod_ips = Some(pod_ips.map(|ip| PodIP { ip: ip.to_string() }).collect());
     }
     if let Some((reason, message)) = &inputs.state.failed {
         status.reason = Some(reason.clone());
@@ -162,26 +152,19 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     let state = match (newest, waiting) {
         (_, Some(waiting)) => wait(waiting.reason, Some(&waiting.message)),
         (Some(found), None) if found.state != RuntimeState::Created => state_of(inputs, found),
-        // Upstream reports this forevery waiting container of a pod with init containers.
+        // Upstream reports this for every waiting container of a pod with init containers.
         _ if !inputs.pod.init_containers().is_empty() => wait("PodInitializing", None),
         _ => wait("ContainerCreating", None),
     };
     // `lastState` is the latest attempt that is not shown as the current state.
-    let current = if waiting.is_some() {
-        None
-    } else {
-        newest.map(|found| found.id.as_str())
-    };
+    let current = newest.filter(|_| waiting.is_none()).map(|it| &*it.id);
     let last = inputs.containers.last_exited(&spec.name, current);
     let statuses = if init {
         &inputs.last.init_container_statuses
     } else {
         &inputs.last.container_statuses
     };
-    let before = statuses
-        .iter()
-        .flatten()
-        .find(|status| status.name == spec.name);
+    let before = statuses.iter().flatten().find(|it| it.name == spec.name);
     let last_state = match last {
         Some(found) => Some(state_of(inputs, found)),
         None => before.and_then(|before| before.last_state.clone()),
@@ -252,14 +235,9 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
                 _ if *started_ms == 0 && !error.is_empty() => "ContainerCannotRun",
                 _ => "Error",
             };
-            let messages = inputs
-                .termination_messages
-                .get(&found.id)
-                .filter(|messages| !messages.is_empty());
-            let message = messages
-                .or(Some(error))
-                .filter(|text| !text.is_empty())
-                .cloned();
+            let written = inputs.termination_messages.get(&found.id);
+            let mut messages = written.into_iter().chain([error]);
+            let message = messages.find(|text| !text.is_empty()).cloned();
             // A container that never started gets its creation time as start time.
             let started_ms = if *started_ms == 0 {
                 found.created_ms
@@ -294,15 +272,9 @@ fn phase(
     }
     let running = inputs.containers.running().count();
     let code = |status: &ContainerStatus| {
-        let now = status
-            .state
-            .as_ref()
-            .and_then(|state| state.terminated.as_ref());
-        let then = status
-            .last_state
-            .as_ref()
-            .and_then(|state| state.terminated.as_ref());
-        now.or(then).map(|ended| ended.exit_code)
+        let exit_code =
+            |state: &Option<ContainerState>| Some(state.as_ref()?.terminated.as_ref()?.exit_code);
+        exit_code(&status.state).or(exit_code(&status.last_state))
     };
     let all_succeeded = containers.iter().all(|status| code(status) == Some(0));
     if inputs.state.failed.is_some() {
@@ -319,9 +291,9 @@ fn phase(
             PodPhase::Failed
         };
     }
-    let never_started = |status: &&ContainerStatus| !is_running(status) && code(status).is_none();
+    let never_started = |status: &ContainerStatus| !is_running(status) && code(status).is_none();
     let pending_init = !inits.is_empty() && !initialized(inputs.pod, inputs.containers);
-    if pending_init || containers.iter().any(|status| never_started(&status)) {
+    if pending_init || containers.iter().any(never_started) {
         PodPhase::Pending
     } else {
         PodPhase::Running
@@ -329,10 +301,7 @@ fn phase(
 }
 
 fn is_running(status: &ContainerStatus) -> bool {
-    status
-        .state
-        .as_ref()
-        .is_some_and(|state| state.running.is_some())
+    matches!(&status.state, Some(state) if state.running.is_some())
 }
 
 /// The conditions that the agent owns. The server keeps those of other writers, which may be newer than the cached pod.
@@ -343,7 +312,10 @@ fn conditions(
     inits: &[ContainerStatus],
     containers: &[ContainerStatus],
 ) -> Vec<PodCondition> {
-    let mut list = Conditions::new(inputs);
+    let mut list = Conditions {
+        inputs,
+        ours: Vec::new(),
+    };
     list.set("PodReadyToStartContainers", inputs.connected, None);
 
     let waiting_inits = unready(inits, inputs.pod);
@@ -382,11 +354,8 @@ fn conditions(
     } else if !inputs.is_terminating && is_resizing(inputs) {
         list.set("PodResizeInProgress", true, None);
     }
-    if let Some((_, message)) = inputs
-        .state
-        .failed
-        .as_ref()
-        .filter(|_| inputs.state.eviction_grace_s.is_some())
+    if let Some((_, message)) = &inputs.state.failed
+        && inputs.state.eviction_grace_s.is_some()
     {
         let cause = ("TerminationByKubelet", Some(message.clone()));
         list.set("DisruptionTarget", true, Some(cause));
@@ -410,19 +379,13 @@ fn unready(inits: &[ContainerStatus], pod: &Pod) -> String {
 }
 
 fn missing_gates(inputs: &StatusInputs<'_>) -> Option<(&'static str, Option<String>)> {
-    let current = inputs
-        .pod
-        .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_ref());
+    let status = inputs.pod.status.iter();
+    let current = status.flat_map(|status| status.conditions.iter().flatten());
     let gates = inputs.pod.spec().readiness_gates.iter().flatten();
     let missing: Vec<String> = gates
         .filter_map(|gate| {
             let gate = &gate.condition_type;
-            let found = current
-                .into_iter()
-                .flatten()
-                .find(|have| have.type_ == *gate);
+            let found = current.clone().find(|it| it.type_ == *gate);
             match found.map(|found| found.status.as_str()) {
                 Some("True") => None,
                 Some(status) => Some(format!(
@@ -443,14 +406,7 @@ struct Conditions<'a> {
     ours: Vec<PodCondition>,
 }
 
-impl<'a> Conditions<'a> {
-    fn new(inputs: &'a StatusInputs<'a>) -> Self {
-        Self {
-            inputs,
-            ours: Vec::new(),
-        }
-    }
-
+impl Conditions<'_> {
     fn set(&mut self, kind: &str, holds: bool, cause: Option<(&'static str, Option<String>)>) {
         let status = if holds { "True" } else { "False" };
         let existing = |from: &PodStatus| {
@@ -460,10 +416,7 @@ impl<'a> Conditions<'a> {
         let before = existing(self.inputs.last)
             .or_else(|| self.inputs.pod.status.as_ref().and_then(existing))
             .filter(|before| before.status == status);
-        let (reason, message) = match cause {
-            Some((reason, message)) => (Some(reason.to_owned()), message),
-            None => (None, None),
-        };
+        let (reason, message) = cause.unzip();
         self.ours.push(PodCondition {
             type_: kind.to_owned(),
             status: status.to_owned(),
@@ -471,8 +424,8 @@ impl<'a> Conditions<'a> {
                 .and_then(|before| before.last_transition_time)
                 .or_else(|| Some(time(self.inputs.now_ms))),
             observed_generation: self.inputs.pod.metadata.generation,
-            reason,
-            message,
+            reason: reason.map(str::to_owned),
+            message: message.flatten(),
             last_probe_time: None,
         });
     }

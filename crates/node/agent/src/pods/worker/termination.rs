@@ -69,7 +69,7 @@ impl Worker {
                 pod: Arc::clone(&self.pod),
                 id: id.to_owned(),
                 stop_signal: found.stop_signal.clone(),
-                pod_ip: self.addresses.pod_ip.clone(),
+                pod_ip: self.addresses.pod_ip_text(),
                 spec,
                 deadline: receiver,
                 may_signal: may_signal_rx,
@@ -90,12 +90,8 @@ impl Worker {
 
     /// Whether a container may be signalled. In a terminating pod, a sidecar waits for all containers that started after it.
     fn may_signal(&self, name: &str) -> bool {
-        let init_idx = |name: &str| {
-            self.pod
-                .init_containers()
-                .iter()
-                .position(|init| init.name == name)
-        };
+        let inits = self.pod.init_containers();
+        let init_idx = |name: &str| inits.iter().position(|init| init.name == name);
         let Some(idx) = init_idx(name) else {
             return true;
         };
@@ -154,42 +150,37 @@ impl Worker {
         let freed = devices::unprepare(&self.deps.node, &self.deps.devices, self.pod.uid()).await;
         self.state.keeps_devices = freed.is_err();
         self.report(false);
-        freed.map_err(|reason| {
-            RuntimeError::Refused(format!("failed to unprepare devices: {reason}"))
+        freed.map_err(|error| {
+            RuntimeError::Refused(format!("failed to unprepare devices: {error}"))
         })?;
         // For a deleted pod, `remove_all` unmounts the volumes.
         if !self.is_terminating()
             && let Err(error) = csi::unpublish(&self.deps.volumes.csi, self.pod.uid()).await
         {
-            tracing::warn!(error, pod = %self.full_name(), "failed to unmount volumes; retrying");
+            tracing::warn!(%error, pod = %self.full_name(), "failed to unmount volumes; retrying");
         }
         Ok(())
     }
 
     async fn unprepare(&self) -> Result<(), RuntimeError> {
-        let uid = self.pod.uid();
-        let taken = async {
-            devices::unprepare(&self.deps.node, &self.deps.devices, uid).await?;
-            csi::unpublish(&self.deps.volumes.csi, uid).await
+        let (deps, uid) = (&self.deps, self.pod.uid());
+        let refused = |error: &dyn std::error::Error| {
+            RuntimeError::Refused(format!("failed to release devices and volumes: {error}"))
         };
-        let taken = taken.await;
-        taken.map_err(|reason| {
-            RuntimeError::Refused(format!("failed to release devices and volumes: {reason}"))
-        })
+        let unprepared = devices::unprepare(&deps.node, &deps.devices, uid).await;
+        unprepared.map_err(|error| refused(&error))?;
+        let unpublished = csi::unpublish(&deps.volumes.csi, uid).await;
+        unpublished.map_err(|error| refused(&error))
     }
 
     /// Removes the containers of the pod and all else that it has on the node.
     pub(super) async fn remove_all(&mut self) -> Result<(), RuntimeError> {
         // The list must be current: a container may have been created after the worker was told to stop.
         let uid = self.pod.uid().to_owned();
-        let found = self
-            .deps
-            .runtime
-            .list(self.deps.node.pod_label_selector(&uid))
-            .await?;
-        for line in &found {
-            self.deps.runtime.remove(&line.id).await?;
-            self.deps.log_links.remove(&line.id, &line.labels);
+        let selector = self.deps.node.pod_label_selector(&uid);
+        for container in self.deps.runtime.list(selector).await? {
+            self.deps.runtime.remove(&container.id).await?;
+            self.deps.log_links.remove(&container.id, &container.labels);
         }
         if self.deps.node.writes_files {
             self.unprepare().await?;

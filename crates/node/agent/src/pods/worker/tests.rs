@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::components::Components;
-use crate::testing::{self, EPOCH_MS};
+use crate::testing::{self, EPOCH_MS, TempDir};
 
 mod images;
 mod preemption;
@@ -51,6 +51,18 @@ struct Rig {
 impl Rig {
     async fn new(pod: Value) -> Self {
         Self::over(pod, None).await
+    }
+
+    /// A pod with one plain container.
+    async fn plain() -> Self {
+        Self::new(one_container(json!({}))).await
+    }
+
+    /// Like [`Self::plain`], after the container has started.
+    async fn running() -> Self {
+        let mut rig = Self::plain().await;
+        rig.advance(SECOND).await;
+        rig
     }
 
     /// Pods write files only if there is a `data_dir`.
@@ -115,11 +127,8 @@ impl Rig {
     }
 
     fn condition(&self, kind: &str) -> String {
-        let all = self.status().conditions.unwrap();
-        all.into_iter()
-            .find(|condition| condition.type_ == kind)
-            .unwrap()
-            .status
+        let mut all = self.status().conditions.unwrap().into_iter();
+        all.find(|it| it.type_ == kind).unwrap().status
     }
 
     fn messages(&self, reason: &str) -> Vec<&str> {
@@ -148,6 +157,10 @@ impl Rig {
         self.status().container_statuses.unwrap().remove(idx)
     }
 
+    fn waiting_reason(&self, idx: usize) -> Option<String> {
+        self.container_status(idx).state?.waiting?.reason
+    }
+
     fn delete(&mut self, grace_s: u64) {
         self.pod["metadata"]["deletionTimestamp"] = json!("2027-01-15T08:00:00Z");
         self.pod["metadata"]["deletionGracePeriodSeconds"] = grace_s.into();
@@ -155,11 +168,8 @@ impl Rig {
     }
 
     fn count(&self, call: &str) -> usize {
-        self.fake
-            .calls()
-            .iter()
-            .filter(|made| made.starts_with(call))
-            .count()
+        let calls = self.fake.calls();
+        calls.iter().filter(|made| made.starts_with(call)).count()
     }
 }
 
@@ -192,29 +202,22 @@ const SECOND: Duration = Duration::from_secs(1);
 
 #[tokio::test(start_paused = true)]
 async fn pod_gets_an_address_and_becomes_ready() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let rig = Rig::running().await;
     assert_eq!(rig.phase(), "Running");
     assert_eq!(rig.condition("Ready"), "True");
     let status = rig.status();
     assert_eq!(status.pod_ip.as_deref(), Some("10.244.1.2"));
     assert_eq!(status.host_ip.as_deref(), Some("192.0.2.1"));
     let container = &status.container_statuses.unwrap()[0];
-    assert!(
-        container.ready
-            && container
-                .container_id
-                .as_ref()
-                .unwrap()
-                .starts_with("docker://")
-    );
+    assert!(container.ready);
+    let id = container.container_id.as_ref().unwrap();
+    assert!(id.starts_with("docker://"));
     assert_eq!(rig.fake.names().len(), 2, "pause and main");
 }
 
 #[tokio::test(start_paused = true)]
 async fn crashed_container_restarts_with_exponential_back_off() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let mut rig = Rig::running().await;
     rig.fake.finish("kontiki_main", 1);
     rig.advance(SECOND).await;
     assert!(
@@ -223,23 +226,18 @@ async fn crashed_container_restarts_with_exponential_back_off() {
     );
     rig.fake.finish("kontiki_main", 1);
     rig.advance(SECOND).await;
-    let status = rig.container_status(0);
-    let waiting = status.state.unwrap().waiting.unwrap();
-    assert_eq!(waiting.reason.as_deref(), Some("CrashLoopBackOff"));
-    let last = status.last_state.unwrap().terminated.unwrap();
+    assert_eq!(rig.waiting_reason(0).unwrap(), "CrashLoopBackOff");
+    let last = rig.container_status(0).last_state.unwrap();
+    let last = last.terminated.unwrap();
     assert_eq!((last.exit_code, last.reason.as_deref()), (1, Some("Error")));
     rig.advance(8 * SECOND).await;
     assert!(rig.fake.running("kontiki_main").is_none());
     rig.advance(3 * SECOND).await;
     assert!(rig.fake.running("kontiki_main").is_some());
-    assert_eq!(rig.status().container_statuses.unwrap()[0].restart_count, 2);
+    assert_eq!(rig.container_status(0).restart_count, 2);
     assert_eq!(rig.phase(), "Running");
-    let n_kept = rig
-        .fake
-        .names()
-        .iter()
-        .filter(|name| name.contains("_main_"))
-        .count();
+    let names = rig.fake.names();
+    let n_kept = names.iter().filter(|name| name.contains("_main_")).count();
     assert_eq!(n_kept, 2, "the running one and the last one");
 }
 
@@ -258,8 +256,7 @@ async fn succeeded_pod_stops_its_sandbox() {
 
 #[tokio::test(start_paused = true)]
 async fn ephemeral_container_runs_once_and_does_not_affect_the_pod() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let mut rig = Rig::running().await;
     rig.pod["spec"]["ephemeralContainers"] = json!([
         {"name": "shell", "image": "img:1", "stdin": true, "targetContainerName": "main"},
         {"name": "once", "image": "img:1", "args": ["--once"]},
@@ -268,17 +265,10 @@ async fn ephemeral_container_runs_once_and_does_not_affect_the_pod() {
     rig.advance(60 * SECOND).await;
     assert!(rig.fake.running("kontiki_shell").is_some());
     assert_eq!(rig.count("start kontiki_once"), 1, "it does not run again");
-    let status = rig.status();
-    let reported = status.ephemeral_container_statuses.unwrap();
-    let states: Vec<bool> = reported
-        .iter()
-        .map(|it| {
-            it.state
-                .as_ref()
-                .is_some_and(|state| state.running.is_some())
-        })
-        .collect();
-    assert_eq!(states, [true, false]);
+    let reported = rig.status().ephemeral_container_statuses.unwrap();
+    let states = reported.iter().map(|it| it.state.clone().unwrap());
+    let is_running: Vec<bool> = states.map(|state| state.running.is_some()).collect();
+    assert_eq!(is_running, [true, false]);
     assert!(reported.iter().all(|it| !it.ready));
     assert_eq!(rig.condition("Ready"), "True");
     assert_eq!(rig.phase(), "Running");
@@ -311,30 +301,20 @@ async fn restarted_agent_adopts_running_containers() {
         "nothing was started, ended or removed"
     );
     assert!(rig.last.is_none(), "an unchanged status is not reported");
-    let other = rig
-        .agent
-        .network
-        .pod_network
-        .allocate("other")
-        .unwrap()
-        .unwrap();
+    let network = &rig.agent.network.pod_network;
+    let other = network.allocate("other").unwrap().unwrap();
     assert_ne!(other.to_string(), "10.244.1.2", "the pod keeps its address");
 }
 
 #[tokio::test(start_paused = true)]
 async fn restarted_agent_keeps_pod_ips_until_the_network_is_configured() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let mut rig = Rig::running().await;
     rig.worker.abort();
     let mut assigned = rig.pod.clone();
     assigned["status"] = serde_json::to_value(rig.status()).unwrap();
     assigned["status"]["podIPs"] = json!([{"ip": "10.244.1.2"}, {"ip": "fd00::2"}]);
-    let clock = Arc::clone(&rig.agent.node.clock);
-    rig.agent = testing::components(
-        testing::node_info(clock, None),
-        &rig.fake,
-        Hollow::default(),
-    );
+    let node = testing::node_info(Arc::clone(&rig.agent.node.clock), None);
+    rig.agent = testing::components(node, &rig.fake, Hollow::default());
     rig.mailbox = Arc::new(Mailbox::default());
     rig.worker = start_worker(&rig.agent, &rig.mailbox, &assigned);
     rig.advance(SECOND).await;
@@ -346,21 +326,20 @@ async fn restarted_agent_keeps_pod_ips_until_the_network_is_configured() {
 
 #[tokio::test(start_paused = true)]
 async fn status_is_sent_again_if_the_api_differs() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let mut rig = Rig::running().await;
     let reported = serde_json::to_value(rig.status()).unwrap();
     let mut other = reported.clone();
     let conditions = other["conditions"].as_array_mut().unwrap();
     let ready = conditions.iter_mut().find(|it| it["type"] == "Ready");
     ready.unwrap()["status"] = "False".into();
     conditions.push(json!({"type": "example.com/gate", "status": "True"}));
-    for (status, is_up_to_date) in [(other, true), (reported, false)] {
+    for (status, is_sent_again) in [(other, true), (reported, false)] {
         rig.last = None;
         rig.pod["status"] = status;
         rig.update_pod();
         rig.advance(SECOND).await;
-        assert_eq!(rig.last.is_some(), is_up_to_date);
-        if is_up_to_date {
+        assert_eq!(rig.last.is_some(), is_sent_again);
+        if is_sent_again {
             assert_eq!(rig.condition("Ready"), "True");
             let mut all = rig.status().conditions.unwrap().into_iter();
             assert!(
@@ -389,25 +368,17 @@ async fn readiness_follows_its_probe_and_liveness_restarts() {
     let second = rig.fake.running("kontiki_main").unwrap();
     assert_ne!(first, second, "liveness failed three times");
     assert_eq!(rig.condition("Ready"), "True");
-    assert_eq!(rig.status().container_statuses.unwrap()[0].restart_count, 1);
+    assert_eq!(rig.container_status(0).restart_count, 1);
 }
 
 #[tokio::test(start_paused = true)]
 async fn missing_image_backs_off_until_it_is_available() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
+    let mut rig = Rig::plain().await;
     rig.fake.set_absent("img:1", true);
     rig.advance(Duration::from_millis(500)).await;
-    let waiting = |rig: &Rig| {
-        let status = rig.container_status(0);
-        status
-            .state
-            .unwrap()
-            .waiting
-            .and_then(|waiting| waiting.reason)
-    };
-    assert_eq!(waiting(&rig).as_deref(), Some("ErrImagePull"));
+    assert_eq!(rig.waiting_reason(0).unwrap(), "ErrImagePull");
     rig.advance(3 * SECOND).await;
-    assert_eq!(waiting(&rig).as_deref(), Some("ImagePullBackOff"));
+    assert_eq!(rig.waiting_reason(0).unwrap(), "ImagePullBackOff");
     assert_eq!((rig.count("pull"), rig.phase().as_str()), (1, "Pending"));
     rig.fake.set_absent("img:1", false);
     rig.advance(10 * SECOND).await;
@@ -416,8 +387,7 @@ async fn missing_image_backs_off_until_it_is_available() {
 
 #[tokio::test(start_paused = true)]
 async fn unreachable_engine_changes_nothing() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let mut rig = Rig::running().await;
     let n_calls = rig.fake.calls().len();
     rig.fake.set_unreachable(true);
     rig.advance(30 * SECOND).await;

@@ -12,11 +12,23 @@ use super::plan::Waiting;
 use super::start::RETRY_MS;
 use super::{RESYNC_PERIOD, Worker};
 use crate::pod::PodExt as _;
-use crate::volumes::{image_volume, nfs, ownership};
+use crate::volumes::{VolumeError, image_volume, nfs, ownership};
 use crate::{csi, devices};
 
 /// The interval at which drivers update volumes whose content changes (`requiresRepublish`).
 const REPUBLISH_MS: u64 = 90_000;
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("MountVolume.SetUp failed for {0}")]
+    Mount(#[from] VolumeError),
+    #[error("MountVolume.SetUp failed for the pod is terminating")]
+    MountCancelled,
+    #[error("Failed to prepare dynamic resources: {0}")]
+    Devices(#[from] devices::Error),
+    #[error("Failed to prepare dynamic resources: the pod is terminating")]
+    DevicesCancelled,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
@@ -42,15 +54,17 @@ impl Worker {
         } else {
             match self.mount_nfs_volumes(spec).await {
                 None => return false,
-                Some(Err(error)) => Err(mount_failure(error)),
-                Some(Ok(())) if self.volumes.is_ready => {
-                    self.write_volumes().await.map_err(mount_failure)
-                }
+                Some(Err(error)) => Err(error.into()),
+                Some(Ok(())) if self.volumes.is_ready => self.write_volumes().await,
                 Some(Ok(())) => self.prepare_pod().await,
             }
         };
-        if let Err((reason, text)) = prepared {
-            self.record_warning(None, reason, &text);
+        if let Err(error) = prepared {
+            let reason = match error {
+                Error::Mount(_) | Error::MountCancelled => "FailedMount",
+                Error::Devices(_) | Error::DevicesCancelled => "FailedPrepareDynamicResources",
+            };
+            self.record_warning(None, reason, &error.to_string());
             let waiting = Waiting {
                 reason: "ContainerCreating",
                 message: String::new(),
@@ -65,7 +79,7 @@ impl Worker {
 
     /// Mounts the NFS volumes of the pod. That takes minutes if a server is unreachable, so the rest of the pod is reconciled
     /// meanwhile. Returns `None` if the container should no longer start.
-    async fn mount_nfs_volumes(&mut self, spec: &Spec) -> Option<Result<(), String>> {
+    async fn mount_nfs_volumes(&mut self, spec: &Spec) -> Option<Result<(), VolumeError>> {
         let (deps, pod) = (Arc::clone(&self.deps), Arc::clone(&self.pod));
         let mut used = pod.used_volumes().into_iter();
         if !deps.node.writes_files || !used.any(|volume| nfs::is_nfs(&deps.cache, &pod, volume)) {
@@ -87,19 +101,19 @@ impl Worker {
             return false;
         };
         mounted
-            .map_err(|none| self.wait_for_image(spec, none))
+            .map_err(|error| self.wait_for_image(spec, error))
             .is_ok()
     }
 
-    /// Prepares devices and volumes before the pod's first container. An error is the reason and message of an event.
-    async fn prepare_pod(&mut self) -> Result<(), (&'static str, String)> {
-        self.prepare_devices().await.map_err(|error| {
-            let text = format!("Failed to prepare dynamic resources: {error}");
-            ("FailedPrepareDynamicResources", text)
-        })?;
-        self.write_volumes().await.map_err(mount_failure)?;
-        let shared = ownership::apply_fs_group(&self.deps.volumes, &self.pod).await;
-        shared.map_err(mount_failure)
+    /// Prepares devices and volumes before the pod's first container.
+    async fn prepare_pod(&mut self) -> Result<(), Error> {
+        tokio::select! {
+            biased;
+            prepared = devices::prepare(&self.deps.node, &self.deps.cache, &self.deps.devices, &self.pod) => prepared?,
+            () = self.mailbox.wait_for_end() => return Err(Error::DevicesCancelled),
+        }
+        self.write_volumes().await?;
+        Ok(ownership::apply_fs_group(&self.deps.volumes, &self.pod).await?)
     }
 
     /// Updates ConfigMaps, Secrets and tokens in the volumes of running containers.
@@ -109,18 +123,14 @@ impl Worker {
             self.volumes.is_ready = true;
             self.volumes.changed();
         }
-        if self
-            .deps
-            .volumes
-            .tokens
-            .has_token_from_future(&self.pod, self.now_ms())
-        {
+        let tokens = &self.deps.volumes.tokens;
+        if tokens.has_token_from_future(&self.pod, self.now_ms()) {
             self.volumes.changed();
         }
         if self.until_volumes().is_zero()
             && let Err(error) = self.write_volumes().await
         {
-            tracing::debug!(error, "failed to refresh volumes");
+            tracing::debug!(%error, "failed to refresh volumes");
         }
     }
 
@@ -134,39 +144,26 @@ impl Worker {
         }
     }
 
-    async fn prepare_devices(&self) -> Result<(), String> {
-        tokio::select! {
-            biased;
-            prepared = devices::prepare(&self.deps.node, &self.deps.cache, &self.deps.devices, &self.pod) => prepared,
-            () = self.mailbox.wait_for_end() => Err("the pod is terminating".to_owned()),
-        }
-    }
-
-    async fn write_volumes(&mut self) -> Result<(), String> {
+    async fn write_volumes(&mut self) -> Result<(), Error> {
         self.volumes.due_ms = None;
         if !self.deps.node.writes_files {
             return Ok(());
         }
         let mailbox = Arc::clone(&self.mailbox);
         let fetched = async {
-            let tokens = self
-                .deps
-                .volumes
-                .tokens
-                .prepare(&self.deps.node, &self.pod)
-                .await;
-            let published = csi::publish(&self.deps.volumes, &self.pod).await;
-            tokens.and(published)
+            let volumes = &self.deps.volumes;
+            let tokens = volumes.tokens.prepare(&self.deps.node, &self.pod).await;
+            tokens.and(csi::publish(volumes, &self.pod).await)
         };
         let fetched = tokio::select! {
             biased;
-            fetched = fetched => fetched,
+            fetched = fetched => fetched.map_err(Error::Mount),
             // An unresponsive server must not block the pod's termination.
-            () = mailbox.wait_for_end() => Err("the pod is terminating".to_owned()),
+            () = mailbox.wait_for_end() => Err(Error::MountCancelled),
         };
         // Write the agent's own files even if a driver failed, because tokens expire.
         let written = self.deps.volumes.ensure(&self.pod, &self.addresses);
-        let written = fetched.and_then(|changes| written.map(|()| changes));
+        let written = fetched.and_then(|changes| Ok(written.map(|()| changes)?));
         let now_ms = self.now_ms();
         let renewal = self.deps.volumes.tokens.renew_at_ms(&self.pod);
         self.volumes.due_ms = match &written {
@@ -176,9 +173,4 @@ impl Worker {
         };
         written.map(drop)
     }
-}
-
-fn mount_failure(error: String) -> (&'static str, String) {
-    let text = format!("MountVolume.SetUp failed for {error}");
-    ("FailedMount", text)
 }

@@ -1,11 +1,17 @@
 //! Tests of the planner, which need no engine.
 
+use serde_json::{Value, json};
+
 use super::*;
 
-fn pod(policy: &str, spec: serde_json::Value) -> Pod {
-    let mut pod = serde_json::json!({ "metadata": { "name": "p", "uid": "u" }, "spec": spec });
+fn pod(policy: &str, spec: Value) -> Pod {
+    let mut pod = json!({ "metadata": { "name": "p", "uid": "u" }, "spec": spec });
     pod["spec"]["restartPolicy"] = policy.into();
     serde_json::from_value(pod).unwrap()
+}
+
+fn one_container(policy: &str) -> Pod {
+    pod(policy, json!({ "containers": [{ "name": "a" }] }))
 }
 
 fn instance(name: &str, attempt: u32, created_ms: u64, state: ContainerState) -> Container {
@@ -42,12 +48,8 @@ fn exited(code: i32, finished_ms: u64) -> ContainerState {
 const RUNNING: ContainerState = ContainerState::Running { started_ms: 1 };
 
 fn sandbox(attempt: u32) -> Container {
-    instance(
-        labels::PAUSE,
-        attempt,
-        10 + u64::from(attempt) * 100,
-        RUNNING,
-    )
+    let created_ms = 10 + u64::from(attempt) * 100;
+    instance(labels::PAUSE, attempt, created_ms, RUNNING)
 }
 
 fn steps(pod: &Pod, containers: Vec<Container>, state: &WorkerState, now_ms: u64) -> Vec<Step> {
@@ -55,139 +57,96 @@ fn steps(pod: &Pod, containers: Vec<Container>, state: &WorkerState, now_ms: u64
 }
 
 fn start(name: &str, attempt: u32) -> Step {
-    Step::Start {
-        name: name.into(),
-        attempt,
-    }
+    let name = name.to_owned();
+    Step::Start { name, attempt }
 }
 
 #[test]
 fn sandbox_then_inits_in_order_then_all_containers() {
-    let pod = pod(
-        "Always",
-        serde_json::json!({
-            "initContainers": [{ "name": "i1" }, { "name": "i2" }],
-            "containers": [{ "name": "a" }, { "name": "b" }],
-        }),
-    );
-    let state = WorkerState::default();
-    let mut existing = Vec::new();
-    assert_eq!(
-        steps(&pod, existing.clone(), &state, 20),
-        [Step::CreateSandbox { attempt: 0 }]
-    );
-    existing.push(sandbox(0));
-    assert_eq!(steps(&pod, existing.clone(), &state, 20), [start("i1", 0)]);
+    let spec = json!({
+        "initContainers": [{ "name": "i1" }, { "name": "i2" }],
+        "containers": [{ "name": "a" }, { "name": "b" }],
+    });
+    let (pod, state) = (pod("Always", spec), WorkerState::default());
+    let next = |existing: &[Container], now_ms| steps(&pod, existing.to_vec(), &state, now_ms);
+    assert_eq!(next(&[], 20), [Step::CreateSandbox { attempt: 0 }]);
+    let mut existing = vec![sandbox(0)];
+    assert_eq!(next(&existing, 20), [start("i1", 0)]);
     existing.push(instance("i1", 0, 20, RUNNING));
-    assert_eq!(steps(&pod, existing.clone(), &state, 20), []);
+    assert_eq!(next(&existing, 20), []);
     existing[1].state = exited(0, 30);
-    assert_eq!(steps(&pod, existing.clone(), &state, 30), [start("i2", 0)]);
+    assert_eq!(next(&existing, 30), [start("i2", 0)]);
     existing.push(instance("i2", 0, 30, exited(0, 31)));
-    assert_eq!(
-        steps(&pod, existing, &state, 40),
-        [start("a", 0), start("b", 0)]
-    );
+    assert_eq!(next(&existing, 40), [start("a", 0), start("b", 0)]);
 }
 
 #[test]
 fn first_restart_is_immediate_then_back_off_doubles() {
-    let pod = pod(
-        "Always",
-        serde_json::json!({ "containers": [{ "name": "a" }] }),
-    );
+    let pod = one_container("Always");
     let mut state = WorkerState::default();
-    let at = |attempt, finished_ms| {
-        vec![
-            sandbox(0),
-            instance("a", attempt, 20, exited(1, finished_ms)),
-        ]
-    };
+    let at = |attempt, ms| vec![sandbox(0), instance("a", attempt, 20, exited(1, ms))];
     assert_eq!(steps(&pod, at(0, 1000), &state, 1000), [start("a", 1)]);
-    state
-        .restarts
-        .insert("a".into(), RestartBackoff::after_restart(None, 1000));
+    let backoff = RestartBackoff::after_restart(None, 1000);
+    state.restarts.insert("a".into(), backoff);
     let waiting = plan(&pod, &PodContainers(at(1, 2000)), &state, 2000);
     assert_eq!((waiting.steps.len(), waiting.wake_ms), (0, Some(12_000)));
-    assert!(
-        waiting.waiting["a"]
-            .message
-            .starts_with("back-off 10s restarting failed")
-    );
+    let message = &waiting.waiting["a"].message;
+    assert!(message.starts_with("back-off 10s restarting failed"));
     assert_eq!(steps(&pod, at(1, 2000), &state, 12_000), [start("a", 2)]);
-    let mut waits = state.restarts["a"];
+    let mut backoff = state.restarts["a"];
     for expected_s in [20, 40, 80, 160, 300, 300] {
-        waits = RestartBackoff::after_restart(Some(waits), waits.updated_ms + 1000);
-        assert_eq!(waits.delay_ms, expected_s * 1000);
+        backoff = RestartBackoff::after_restart(Some(backoff), backoff.updated_ms + 1000);
+        assert_eq!(backoff.delay_ms, expected_s * 1000);
     }
     // Ten minutes without a crash reset the back-off.
-    let later = waits.updated_ms + RESET_MS + 1;
-    assert_eq!(waits.not_before(later, later), None);
-    assert_eq!(
-        RestartBackoff::after_restart(Some(waits), later).delay_ms,
-        INITIAL_BACKOFF_MS
-    );
+    let later = backoff.updated_ms + RESET_MS + 1;
+    assert_eq!(backoff.not_before(later, later), None);
+    let reset = RestartBackoff::after_restart(Some(backoff), later);
+    assert_eq!(reset.delay_ms, INITIAL_BACKOFF_MS);
 }
 
 #[test]
 fn restart_policy_decides_whether_the_pod_is_finished() {
-    let spec = serde_json::json!({ "containers": [{ "name": "a" }] });
-    for (policy, code, over) in [
+    let state = WorkerState::default();
+    for (policy, code, is_over) in [
         ("Always", 0, false),
         ("OnFailure", 0, true),
         ("OnFailure", 1, false),
         ("Never", 0, true),
         ("Never", 1, true),
     ] {
-        let pod = pod(policy, spec.clone());
+        let pod = one_container(policy);
         let existing = PodContainers(vec![sandbox(0), instance("a", 0, 20, exited(code, 30))]);
-        assert_eq!(
-            is_finished(&pod, &existing, &WorkerState::default()),
-            over,
-            "{policy} {code}"
-        );
-        if over {
-            let steps = plan(&pod, &existing, &WorkerState::default(), 40).steps;
-            assert!(
-                matches!(steps[..], [Step::StopSandbox { .. }]),
-                "{policy}: {steps:?}"
-            );
+        let finished = is_finished(&pod, &existing, &state);
+        assert_eq!(finished, is_over, "{policy} {code}");
+        if is_over {
+            let steps = plan(&pod, &existing, &state, 40).steps;
+            assert!(matches!(steps[..], [Step::StopSandbox { .. }]), "{steps:?}");
         }
     }
 }
 
 #[test]
 fn lost_sandbox_restarts_all_containers() {
-    let pod = pod(
-        "Always",
-        serde_json::json!({ "containers": [{ "name": "a" }] }),
-    );
-    let state = WorkerState::default();
+    let (pod, state) = (one_container("Always"), WorkerState::default());
+    let next = |existing| steps(&pod, existing, &state, 60);
     let mut dead = sandbox(0);
     dead.state = exited(137, 50);
     let existing = vec![dead.clone(), instance("a", 0, 20, RUNNING)];
-    assert!(matches!(
-        steps(&pod, existing, &state, 60)[..],
-        [Step::Stop { .. }]
-    ));
+    assert!(matches!(next(existing)[..], [Step::Stop { .. }]));
     let existing = vec![dead.clone(), instance("a", 0, 20, exited(137, 60))];
-    assert_eq!(
-        steps(&pod, existing, &state, 60),
-        [Step::CreateSandbox { attempt: 1 }]
-    );
+    assert_eq!(next(existing), [Step::CreateSandbox { attempt: 1 }]);
     let existing = vec![dead, sandbox(1), instance("a", 0, 20, exited(137, 60))];
-    assert_eq!(steps(&pod, existing, &state, 60), [start("a", 1)]);
+    assert_eq!(next(existing), [start("a", 1)]);
 }
 
 #[test]
 fn sidecars_start_first_and_keep_running() {
-    let pod = pod(
-        "Never",
-        serde_json::json!({
-            "initContainers": [{ "name": "s", "restartPolicy": "Always" }, { "name": "i" }],
-            "containers": [{ "name": "a" }],
-        }),
-    );
-    let state = WorkerState::default();
+    let spec = json!({
+        "initContainers": [{ "name": "s", "restartPolicy": "Always" }, { "name": "i" }],
+        "containers": [{ "name": "a" }],
+    });
+    let (pod, state) = (pod("Never", spec), WorkerState::default());
     let mut existing = vec![sandbox(0)];
     assert_eq!(steps(&pod, existing.clone(), &state, 20), [start("s", 0)]);
     existing.push(instance("s", 0, 20, RUNNING));
@@ -198,18 +157,13 @@ fn sidecars_start_first_and_keep_running() {
     assert_eq!(steps(&pod, existing.clone(), &state, 30), [start("s", 1)]);
     existing[1].state = RUNNING;
     existing[3].state = exited(0, 40);
-    assert!(matches!(
-        steps(&pod, existing, &state, 40)[..],
-        [Step::Stop { .. }]
-    ));
+    let last_steps = steps(&pod, existing, &state, 40);
+    assert!(matches!(last_steps[..], [Step::Stop { .. }]));
 }
 
 #[test]
 fn created_containers_are_started_and_kill_requests_are_executed() {
-    let pod = pod(
-        "Always",
-        serde_json::json!({ "containers": [{ "name": "a" }] }),
-    );
+    let pod = one_container("Always");
     let mut state = WorkerState::default();
     let existing = vec![sandbox(0), instance("a", 3, 20, ContainerState::Created)];
     assert_eq!(steps(&pod, existing, &state, 20), [start("a", 3)]);
@@ -228,35 +182,27 @@ fn created_containers_are_started_and_kill_requests_are_executed() {
 
 #[test]
 fn container_restart_rules_override_the_pod_policy() {
-    let rule =
-        serde_json::json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
-    let pod = pod(
-        "Never",
-        serde_json::json!({ "containers": [
-            { "name": "a", "restartPolicy": "Never", "restartPolicyRules": [rule] },
-            { "name": "b", "restartPolicy": "OnFailure" },
-        ]}),
-    );
-    let over = |a: i32, b: i32| {
+    let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
+    let containers = json!([
+        { "name": "a", "restartPolicy": "Never", "restartPolicyRules": [rule] },
+        { "name": "b", "restartPolicy": "OnFailure" },
+    ]);
+    let pod = pod("Never", json!({ "containers": containers }));
+    let is_over = |a: i32, b: i32| {
         let a = instance("a", 0, 20, exited(a, 30));
         let b = instance("b", 0, 20, exited(b, 30));
-        is_finished(
-            &pod,
-            &PodContainers(vec![sandbox(0), a, b]),
-            &WorkerState::default(),
-        )
+        let containers = PodContainers(vec![sandbox(0), a, b]);
+        is_finished(&pod, &containers, &WorkerState::default())
     };
-    assert!(over(1, 0) && !over(42, 0) && !over(1, 1));
+    assert!(is_over(1, 0) && !is_over(42, 0) && !is_over(1, 1));
 }
 
 #[test]
 fn resize_is_in_place_or_by_restart() {
-    let resources = serde_json::json!({ "limits": { "cpu": "1", "memory": "64Mi" } });
-    let policy =
-        serde_json::json!([{ "resourceName": "memory", "restartPolicy": "RestartContainer" }]);
-    let container =
-        serde_json::json!({ "name": "a", "resources": resources, "resizePolicy": policy });
-    let pod = pod("Always", serde_json::json!({ "containers": [container] }));
+    let resources = json!({ "limits": { "cpu": "1", "memory": "64Mi" } });
+    let policy = json!([{ "resourceName": "memory", "restartPolicy": "RestartContainer" }]);
+    let container = json!({ "name": "a", "resources": resources, "resizePolicy": policy });
+    let pod = pod("Always", json!({ "containers": [container] }));
     let desired = container_resources::compute(&pod, &pod.spec().containers[0]).unwrap();
     let mut running = instance("a", 0, 20, RUNNING);
     let step = |running: &Container| {
@@ -265,14 +211,8 @@ fn resize_is_in_place_or_by_restart() {
     };
     assert!(matches!(step(&running), Some(Step::Stop { .. })));
     running.resources.memory_bytes = desired.memory_bytes;
-    let id = running.id.clone();
-    assert_eq!(
-        step(&running),
-        Some(Step::Resize {
-            id,
-            resources: desired
-        })
-    );
+    let (id, resources) = (running.id.clone(), desired);
+    assert_eq!(step(&running), Some(Step::Resize { id, resources }));
     running.resources = desired;
     assert_eq!(step(&running), None);
 }

@@ -6,7 +6,6 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use k8s_openapi::api::core::v1::Container as Spec;
 use kontiki_base::resources;
-use kontiki_proto::node::AssignmentChange;
 
 use super::*;
 use crate::images::ImageError;
@@ -18,14 +17,12 @@ const PRIVATE_AT_HUB: &str = "private";
 
 struct ImageRig {
     rig: Rig,
-    dir: PathBuf,
+    dir: TempDir,
 }
 
 impl ImageRig {
-    async fn new(name: &str) -> Self {
-        let dir = std::env::temp_dir().join(format!("kontiki-{name}-{}", std::process::id()));
-        let _ = std::fs::remove_dir_all(&dir);
-        std::fs::create_dir_all(&dir).unwrap();
+    async fn new() -> Self {
+        let dir = TempDir::new();
         let rig = Rig::over(one_container(json!({})), Some(dir.clone())).await;
         Self { rig, dir }
     }
@@ -36,14 +33,7 @@ impl ImageRig {
         let data = BASE64_STANDARD.encode(auth.to_string());
         let metadata = json!({"name": "pull", "namespace": namespace, "uid": uid});
         let secret = json!({"metadata": metadata, "data": {".dockerconfigjson": data}});
-        let change = AssignmentChange {
-            resource: resources::SECRETS.into(),
-            namespace: namespace.into(),
-            name: "pull".into(),
-            uid: uid.into(),
-            revision: 1,
-            object_json: secret.to_string().into(),
-        };
+        let change = testing::change(resources::SECRETS, namespace, "pull", uid, &secret);
         self.rig.agent.cache.apply(false, vec![change]);
     }
 
@@ -66,15 +56,9 @@ impl ImageRig {
     }
 }
 
-impl Drop for ImageRig {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.dir);
-    }
-}
-
 #[tokio::test(start_paused = true)]
 async fn image_pulled_with_a_secret_is_denied_to_other_pods() {
-    let node = ImageRig::new("private").await;
+    let node = ImageRig::new().await;
     let fake = &node.rig.fake;
     let reason = |image: Result<String, ImageError>| image.unwrap_err().reason;
     fake.set_owner(PRIVATE, "team");
@@ -101,20 +85,16 @@ async fn image_pulled_with_a_secret_is_denied_to_other_pods() {
     node.give_secret("c", "s2", "renamed");
     assert!(node.image("c", PRIVATE, "Never").await.is_ok());
     node.give_secret("c", "s3", "stranger");
-    assert_eq!(
-        reason(node.image("c", PRIVATE, "Never").await),
-        "ErrImageNeverPull"
-    );
-    assert!(
-        node.image("b", "built:1", "Never").await.is_ok(),
-        "preloaded"
-    );
+    let denied = node.image("c", PRIVATE, "Never").await;
+    assert_eq!(reason(denied), "ErrImageNeverPull");
+    let preloaded = node.image("b", "built:1", "Never").await;
+    assert!(preloaded.is_ok());
     assert_eq!(node.rig.count("pull"), n_pulls);
 }
 
 #[tokio::test(start_paused = true)]
 async fn image_pulled_anonymously_is_allowed_for_all_pods() {
-    let node = ImageRig::new("public").await;
+    let node = ImageRig::new().await;
     node.give_secret("a", "s1", "team");
     node.image("a", PRIVATE, "Always").await.unwrap();
     assert!(node.image("b", PRIVATE, "Never").await.is_err());
@@ -125,7 +105,7 @@ async fn image_pulled_anonymously_is_allowed_for_all_pods() {
 
 #[tokio::test(start_paused = true)]
 async fn gc_removes_all_pulled_versions_but_no_preloaded_images() {
-    let node = ImageRig::new("garbage").await;
+    let node = ImageRig::new().await;
     std::fs::write(node.dir.join("pulled-images.json"), r#"{"old:1": 5}"#).unwrap();
     let first = node.image("a", "app:latest", "Always").await.unwrap();
     node.rig.fake.publish("app:latest");

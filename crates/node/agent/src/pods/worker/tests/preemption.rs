@@ -1,7 +1,6 @@
 //! Critical pods on a full node.
 
 use kontiki_base::resources;
-use kontiki_proto::node::AssignmentChange;
 
 use super::*;
 use crate::cache::ChangedResources;
@@ -16,14 +15,7 @@ fn assign(rig: &Rig, pods: &PodManager, name: &str, cpu: &str, priority: i32) {
     });
     let pod =
         json!({"metadata": {"name": name, "namespace": "default", "uid": name}, "spec": spec});
-    let change = AssignmentChange {
-        resource: resources::PODS.into(),
-        namespace: "default".into(),
-        name: name.into(),
-        uid: name.into(),
-        object_json: pod.to_string().into(),
-        ..AssignmentChange::default()
-    };
+    let change = testing::change(resources::PODS, "default", name, name, &pod);
     rig.agent.cache.apply(false, vec![change]);
     pods.assigned(ChangedResources {
         pods: true,
@@ -33,7 +25,7 @@ fn assign(rig: &Rig, pods: &PodManager, name: &str, cpu: &str, priority: i32) {
 
 #[tokio::test(start_paused = true)]
 async fn critical_pod_starts_after_the_preempted_pod_has_terminated() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
+    let mut rig = Rig::plain().await;
     let pods = PodManager::new(Arc::clone(&rig.agent.workers));
     let watch = Arc::clone(&pods).forward_engine_events();
     let watch = spawn(TaskKind::Agent, watch);

@@ -3,8 +3,8 @@
 use super::*;
 
 /// A running pod that has written a file into an `emptyDir`; also returns the data directory and that file.
-async fn writer(test: &str) -> (Rig, PathBuf, PathBuf) {
-    let dir = std::env::temp_dir().join(format!("kontiki-{test}-{}", std::process::id()));
+async fn writer() -> (Rig, TempDir, PathBuf) {
+    let dir = TempDir::new();
     let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
     spec["spec"]["restartPolicy"] = "Never".into();
     spec["spec"]["volumes"] = json!([{"name": "v", "emptyDir": {}}]);
@@ -19,34 +19,26 @@ async fn writer(test: &str) -> (Rig, PathBuf, PathBuf) {
 
 #[tokio::test(start_paused = true)]
 async fn finished_pod_loses_its_volumes_and_keeps_its_logs() {
-    let (mut rig, dir, file) = writer("finished").await;
+    let (mut rig, _dir, file) = writer().await;
     rig.fake.finish("kontiki_main", 0);
     rig.advance(SECOND).await;
     assert_eq!(rig.phase(), "Succeeded");
-    assert!(
-        !file.exists()
-            && rig
-                .fake
-                .names()
-                .iter()
-                .any(|name| name.starts_with("kontiki_main"))
-    );
-    std::fs::remove_dir_all(dir).unwrap();
+    assert!(!file.exists());
+    let names = rig.fake.names();
+    assert!(names.iter().any(|name| name.starts_with("kontiki_main")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn evicted_pod_keeps_only_its_status_across_agent_restarts() {
-    let (mut rig, dir, file) = writer("evicted").await;
+    let (mut rig, _dir, file) = writer().await;
     rig.fake.set_ignores_sigterm(true);
     rig.evict("ephemeral-storage");
     rig.advance(3 * SECOND).await;
     assert!(!file.exists() && rig.fake.names().is_empty() && rig.mailbox.is_settled());
     let status = serde_json::to_value(rig.status()).unwrap();
     let ended = &status["containerStatuses"][0]["state"]["terminated"];
-    assert_eq!(
-        (&ended["exitCode"], &ended["reason"]),
-        (&json!(137), &json!("Error"))
-    );
+    assert_eq!(ended["exitCode"], 137);
+    assert_eq!(ended["reason"], "Error");
 
     rig.worker.abort();
     rig.pod["status"] = status.clone();
@@ -54,5 +46,4 @@ async fn evicted_pod_keeps_only_its_status_across_agent_restarts() {
     rig.advance(3 * SECOND).await;
     assert_eq!(serde_json::to_value(rig.status()).unwrap(), status);
     assert!(rig.fake.names().is_empty());
-    std::fs::remove_dir_all(dir).unwrap();
 }

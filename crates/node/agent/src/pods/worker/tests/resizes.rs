@@ -17,8 +17,7 @@ fn shares(rig: &Rig) -> i64 {
 }
 
 fn reported(rig: &Rig) -> Value {
-    let mut all = rig.status().container_statuses.unwrap();
-    serde_json::to_value(all.remove(0).resources).unwrap()
+    serde_json::to_value(rig.container_status(0).resources).unwrap()
 }
 
 fn condition(rig: &Rig) -> Option<(String, String)> {
@@ -47,10 +46,8 @@ async fn resize_is_deferred_until_the_node_has_room() {
     rig.agent.workers.admitter.admit(&other).unwrap();
     resize(&mut rig, cpu("2"));
     rig.advance(SECOND).await;
-    assert_eq!(
-        (shares(&rig), rig.condition("PodResizePending").as_str()),
-        (1024, "True")
-    );
+    assert_eq!(shares(&rig), 1024);
+    assert_eq!(rig.condition("PodResizePending"), "True");
     rig.agent.workers.admitter.release("other");
     rig.advance(15 * SECOND).await;
     assert_eq!((shares(&rig), condition(&rig)), (2048, None));
@@ -58,8 +55,7 @@ async fn resize_is_deferred_until_the_node_has_room() {
 
 #[tokio::test(start_paused = true)]
 async fn container_without_resources_reports_empty_resources() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let rig = Rig::running().await;
     assert_eq!(reported(&rig), json!({}));
 }
 

@@ -1,23 +1,12 @@
 //! Containers that cannot start yet, or never will.
 
-use k8s_openapi::api::core::v1::ContainerState;
-
 use super::*;
-
-fn state(rig: &Rig, idx: usize) -> ContainerState {
-    let mut all = rig.status().container_statuses.unwrap();
-    all.remove(idx).state.unwrap()
-}
-
-fn waiting_reason(rig: &Rig, idx: usize) -> String {
-    state(rig, idx).waiting.unwrap().reason.unwrap()
-}
 
 #[tokio::test(start_paused = true)]
 async fn corrected_image_is_tried_at_once() {
     let mut rig = Rig::new(one_container(json!({"image": "no image"}))).await;
     rig.advance(SECOND).await;
-    assert_eq!(waiting_reason(&rig, 0), "InvalidImageName");
+    assert_eq!(rig.waiting_reason(0).unwrap(), "InvalidImageName");
     rig.pod["spec"]["containers"][0]["image"] = "img:1".into();
     rig.update_pod();
     rig.advance(SECOND).await;
@@ -26,7 +15,7 @@ async fn corrected_image_is_tried_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn failed_sandbox_is_retried_after_a_pause() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
+    let mut rig = Rig::plain().await;
     rig.fake.set_starts_fail(true);
     // Each attempt creates and removes a container, which causes two events of the engine.
     rig.advance(20 * SECOND).await;
@@ -52,7 +41,7 @@ async fn slow_pull_does_not_block_other_containers() {
         rig.advance(2 * SECOND).await;
         let reported = rig.status().container_statuses.unwrap();
         assert_eq!(reported[0].ready, is_ready);
-        assert_eq!(waiting_reason(&rig, 1), "ContainerCreating");
+        assert_eq!(rig.waiting_reason(1).unwrap(), "ContainerCreating");
     }
     rig.delete(1);
     rig.advance(2 * SECOND).await;
@@ -64,7 +53,7 @@ async fn slow_pull_does_not_block_other_containers() {
 
 #[tokio::test(start_paused = true)]
 async fn log_link_exists_as_long_as_the_container() {
-    let dir = std::env::temp_dir().join(format!("kontiki-logs-{}", std::process::id()));
+    let dir = TempDir::new();
     let mut rig = Rig::over(one_container(json!({})), Some(dir.clone())).await;
     rig.advance(SECOND).await;
     let id = rig.fake.running("kontiki_main").unwrap();
@@ -73,18 +62,17 @@ async fn log_link_exists_as_long_as_the_container() {
     rig.delete(1);
     rig.advance(2 * SECOND).await;
     assert!(rig.worker.is_finished() && log.symlink_metadata().is_err());
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn waiting_container_is_terminated_with_its_pod() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
+    let mut rig = Rig::plain().await;
     rig.fake.set_absent("img:1", true);
     rig.advance(SECOND).await;
     rig.evict("memory");
     rig.advance(SECOND).await;
     assert_eq!(rig.phase(), "Failed");
-    let ended = state(&rig, 0).terminated.unwrap();
+    let ended = rig.container_status(0).state.unwrap().terminated.unwrap();
     assert_eq!(ended.reason.as_deref(), Some("ContainerStatusUnknown"));
 }
 
@@ -100,7 +88,7 @@ async fn preloaded_image_needs_no_registry() {
     let mut rig = Rig::new(one_container(always)).await;
     rig.fake.set_absent("img:1", true);
     rig.advance(60 * SECOND).await;
-    assert_eq!(waiting_reason(&rig, 0), "ImagePullBackOff");
+    assert_eq!(rig.waiting_reason(0).unwrap(), "ImagePullBackOff");
     rig.fake.set_pulls_fail(true);
     rig.fake.set_absent("img:1", false);
     rig.advance(12 * SECOND).await;
@@ -116,7 +104,7 @@ async fn changed_container_resets_its_back_off() {
         rig.fake.finish("kontiki_main", 1);
     }
     rig.advance(SECOND).await;
-    assert_eq!(waiting_reason(&rig, 0), "CrashLoopBackOff");
+    assert_eq!(rig.waiting_reason(0).unwrap(), "CrashLoopBackOff");
     for (field, value) in [("resources", memory("32Mi")), ("image", "img:2".into())] {
         rig.pod["spec"]["containers"][0][field] = value;
         rig.update_pod();
@@ -124,22 +112,19 @@ async fn changed_container_resets_its_back_off() {
         assert!(rig.fake.running("kontiki_main").is_some(), "{field}");
         rig.fake.finish("kontiki_main", 1);
         rig.advance(SECOND).await;
-        assert_eq!(waiting_reason(&rig, 0), "CrashLoopBackOff");
+        assert_eq!(rig.waiting_reason(0).unwrap(), "CrashLoopBackOff");
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn recreated_sandbox_records_an_event() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
-    rig.advance(SECOND).await;
+    let mut rig = Rig::running().await;
     assert_eq!(rig.messages("SandboxChanged"), [] as [&str; 0]);
     rig.fake.finish("kontiki_POD", 137);
     rig.advance(3 * SECOND).await;
     let reported = "Pod sandbox changed, it will be killed and re-created.";
     assert_eq!(rig.messages("SandboxChanged"), [reported]);
     assert_eq!(rig.messages("Killing"), ["Stopping container main"]);
-    assert_eq!(
-        (rig.phase().as_str(), rig.count("create kontiki_POD")),
-        ("Running", 2)
-    );
+    assert_eq!(rig.phase(), "Running");
+    assert_eq!(rig.count("create kontiki_POD"), 2);
 }

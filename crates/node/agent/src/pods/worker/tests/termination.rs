@@ -4,7 +4,7 @@ use super::*;
 
 #[tokio::test(start_paused = true)]
 async fn deletion_sends_sigterm_then_sigkill_and_removes_containers() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
+    let mut rig = Rig::plain().await;
     rig.fake.set_ignores_sigterm(true);
     rig.advance(SECOND).await;
     rig.delete(5);
@@ -22,7 +22,7 @@ async fn deletion_sends_sigterm_then_sigkill_and_removes_containers() {
 
 #[tokio::test(start_paused = true)]
 async fn second_deletion_shortens_the_grace_period() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
+    let mut rig = Rig::plain().await;
     rig.fake.set_ignores_sigterm(true);
     rig.advance(SECOND).await;
     rig.delete(i64::MAX as u64);
@@ -50,30 +50,22 @@ async fn sidecars_affect_readiness_and_stop_last_in_reverse_order() {
     assert_eq!(rig.condition("Ready"), "False");
     rig.delete(30);
     rig.advance(3 * SECOND).await;
-    let signals = rig
-        .fake
-        .calls()
-        .into_iter()
-        .filter(|call| call.starts_with("SIGTERM"));
-    let order: Vec<String> = signals
-        .map(|call| call.split('_').nth(1).unwrap().into())
-        .collect();
+    let calls = rig.fake.calls();
+    let signals = calls.iter().filter(|call| call.starts_with("SIGTERM"));
+    let order: Vec<_> = signals.filter_map(|call| call.split('_').nth(1)).collect();
     assert_eq!(order, ["main", "second", "first"]);
     assert!(rig.worker.is_finished());
 }
 
 #[tokio::test(start_paused = true)]
 async fn evicted_pod_fails_with_its_reason() {
-    let mut rig = Rig::new(one_container(json!({}))).await;
+    let mut rig = Rig::plain().await;
     rig.fake.set_ignores_sigterm(true);
     rig.advance(SECOND).await;
     rig.evict("memory");
     rig.advance(3 * SECOND).await;
-    let status = rig.status();
-    assert_eq!(
-        (status.phase.as_deref(), status.reason.as_deref()),
-        (Some("Failed"), Some("Evicted"))
-    );
+    assert_eq!(rig.phase(), "Failed");
+    assert_eq!(rig.status().reason.unwrap(), "Evicted");
     assert_eq!(rig.condition("DisruptionTarget"), "True");
     assert!(rig.fake.running("kontiki_POD").is_none() && !rig.worker.is_finished());
 }

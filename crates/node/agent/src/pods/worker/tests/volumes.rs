@@ -24,10 +24,8 @@ impl crate::volumes::tokens::Issuer for (FakeIssuer, SharedClock) {
         request: RequestTokenRequest,
     ) -> BoxFuture<'_, Result<RequestTokenResponse, tonic::Status>> {
         assert_eq!(request.expiration_seconds as u64 * 1000, LIFE_MS);
-        assert_eq!(
-            (request.pod_uid.as_str(), request.service_account.as_str()),
-            ("u1", "robot")
-        );
+        assert_eq!(request.pod_uid, "u1");
+        assert_eq!(request.service_account, "robot");
         let answer = if self.0.is_unavailable.load(Ordering::SeqCst) {
             Err(tonic::Status::unavailable("away"))
         } else {
@@ -40,34 +38,37 @@ impl crate::volumes::tokens::Issuer for (FakeIssuer, SharedClock) {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn token_is_renewed_before_expiry_and_after_an_agent_restart() {
-    let dir = std::env::temp_dir().join(format!("kontiki-tokens-{}", std::process::id()));
-    let mounts = json!([{"name": "v", "mountPath": "/v"}, {"name": "away", "mountPath": "/away"}]);
-    let mut spec = one_container(json!({"volumeMounts": [mounts[0]]}));
+/// A pod that mounts a projected token as the volume `v`.
+fn pod_with_token() -> Value {
+    let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
     spec["spec"]["serviceAccountName"] = "robot".into();
     let source = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": 600}});
     spec["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
-    let mut rig = Rig::over(spec, Some(dir.clone())).await;
+    spec
+}
+
+#[tokio::test(start_paused = true)]
+async fn token_is_renewed_before_expiry_and_after_an_agent_restart() {
+    let dir = TempDir::new();
+    let mounts = json!([{"name": "v", "mountPath": "/v"}, {"name": "away", "mountPath": "/away"}]);
+    let mut rig = Rig::over(pod_with_token(), Some(dir.clone())).await;
     let file = dir.join("pods/u1/volumes/v/token");
     let token = || std::fs::read_to_string(&file).unwrap_or_default();
     rig.advance(SECOND).await;
     assert_eq!(token(), "", "no issuer is connected");
     assert!(rig.fake.running("kontiki_main").is_none());
 
-    let numbers = FakeIssuer::default();
-    rig.agent
-        .tokens
-        .connected((numbers.clone(), Arc::clone(&rig.agent.node.clock)));
+    let (issuer, clock) = (FakeIssuer::default(), Arc::clone(&rig.agent.node.clock));
+    rig.agent.tokens.connected((issuer.clone(), clock));
     rig.advance(6 * SECOND).await;
     assert_eq!(token(), "t1");
     assert!(rig.fake.running("kontiki_main").is_some());
     rig.advance(460 * SECOND).await;
     assert_eq!(token(), "t1");
-    numbers.is_unavailable.store(true, Ordering::SeqCst);
+    issuer.is_unavailable.store(true, Ordering::SeqCst);
     rig.advance(30 * SECOND).await;
     assert_eq!(token(), "t1", "still good");
-    numbers.is_unavailable.store(false, Ordering::SeqCst);
+    issuer.is_unavailable.store(false, Ordering::SeqCst);
     rig.advance(35 * SECOND).await;
     assert_eq!(token(), "t2");
 
@@ -85,17 +86,12 @@ async fn token_is_renewed_before_expiry_and_after_an_agent_restart() {
     rig.delete(0);
     rig.advance(SECOND).await;
     assert!(!file.exists());
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn key_rotation_replaces_tokens_early() {
-    let dir = std::env::temp_dir().join(format!("kontiki-rotation-{}", std::process::id()));
-    let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
-    spec["spec"]["serviceAccountName"] = "robot".into();
-    let source = json!({"serviceAccountToken": {"path": "token", "expirationSeconds": 600}});
-    spec["spec"]["volumes"] = json!([{"name": "v", "projected": {"sources": [source]}}]);
-    let mut rig = Rig::over(spec, Some(dir.clone())).await;
+    let dir = TempDir::new();
+    let mut rig = Rig::over(pod_with_token(), Some(dir.clone())).await;
     let token = || std::fs::read_to_string(dir.join("pods/u1/volumes/v/token")).unwrap();
     let issuer = (FakeIssuer::default(), Arc::clone(&rig.agent.node.clock));
     rig.agent.tokens.connected(issuer);
@@ -109,9 +105,8 @@ async fn key_rotation_replaces_tokens_early() {
         server_name: String::new(),
     });
     for _ in 0..2 {
-        rig.agent
-            .tokens
-            .set_ca_digest("rotated".into(), &rig.agent.cache, &tls);
+        let Components { tokens, cache, .. } = &rig.agent;
+        tokens.set_ca_digest("rotated".into(), cache, &tls);
         rig.mailbox.config();
         rig.advance(SECOND).await;
         assert_eq!(token(), "t2");
@@ -119,12 +114,11 @@ async fn key_rotation_replaces_tokens_early() {
     }
     rig.delete(0);
     rig.advance(SECOND).await;
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn terminal_phase_waits_for_devices_but_not_for_volumes() {
-    let dir = std::env::temp_dir().join(format!("kontiki-ends-{}", std::process::id()));
+    let dir = TempDir::new();
     let devices = dir.join("pods/u1/devices.json");
     let volume = dir.join("kubelet/pods/u1/volumes/kubernetes.io~csi/v/kontiki.json");
     let claim = json!({
@@ -149,12 +143,11 @@ async fn terminal_phase_waits_for_devices_but_not_for_volumes() {
     assert_eq!(rig.phase(), "Succeeded");
     assert!(volume.exists(), "its driver is still away");
     rig.worker.abort();
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[tokio::test(start_paused = true)]
 async fn recursive_read_only_depends_on_the_runtime() {
-    let dir = std::env::temp_dir().join(format!("kontiki-recursion-{}", std::process::id()));
+    let dir = TempDir::new();
     let mounts = ["Enabled", "IfPossible", "Disabled"].map(|mode| {
         let path = format!("/{mode}");
         json!({"name": "v", "mountPath": path, "readOnly": true, "recursiveReadOnly": mode})
@@ -169,10 +162,7 @@ async fn recursive_read_only_depends_on_the_runtime() {
     let reason = waiting.reason.as_deref();
     assert_eq!(reason, Some("CreateContainerConfigError"));
     let message = waiting.message.unwrap();
-    assert!(
-        message.ends_with("not supported by the runtime"),
-        "{message}"
-    );
+    assert!(message.ends_with("not supported by the runtime"));
 
     rig.fake.set_recursive_read_only(&["", "another"]);
     rig.advance(6 * SECOND).await;
@@ -190,12 +180,11 @@ async fn recursive_read_only_depends_on_the_runtime() {
     assert_eq!(reported, ["Enabled", "Enabled", "Disabled"]);
     rig.delete(0);
     rig.advance(SECOND).await;
-    let _ = std::fs::remove_dir_all(dir);
 }
 
 #[tokio::test(start_paused = true)]
 async fn ephemeral_container_has_a_termination_message() {
-    let dir = std::env::temp_dir().join(format!("kontiki-words-{}", std::process::id()));
+    let dir = TempDir::new();
     let mut spec = one_container(json!({}));
     spec["spec"]["ephemeralContainers"] = json!([{"name": "debug", "image": "img:1"}]);
     let mut rig = Rig::over(spec, Some(dir.clone())).await;
@@ -208,7 +197,6 @@ async fn ephemeral_container_has_a_termination_message() {
     assert_eq!(ended.message.as_deref(), Some("found it"));
     rig.delete(0);
     rig.advance(SECOND).await;
-    let _ = std::fs::remove_dir_all(dir);
 }
 
 fn set_config(rig: &Rig, name: &str, data: Option<Value>) {
@@ -226,7 +214,7 @@ fn set_config(rig: &Rig, name: &str, data: Option<Value>) {
 
 #[tokio::test(start_paused = true)]
 async fn pod_waits_only_for_volumes_that_it_mounts() {
-    let dir = std::env::temp_dir().join(format!("kontiki-unused-{}", std::process::id()));
+    let dir = TempDir::new();
     let mut spec = one_container(json!({}));
     spec["spec"]["volumes"] = json!([{"name": "v", "configMap": {"name": "missing"}}]);
     let mut rig = Rig::over(spec, Some(dir.clone())).await;
@@ -249,12 +237,11 @@ async fn pod_waits_only_for_volumes_that_it_mounts() {
     assert_eq!(std::fs::read_to_string(file).unwrap(), "here");
     rig.delete(0);
     rig.advance(SECOND).await;
-    let _ = std::fs::remove_dir_all(dir);
 }
 
 #[tokio::test(start_paused = true)]
 async fn missing_source_does_not_block_updates_of_other_volumes() {
-    let dir = std::env::temp_dir().join(format!("kontiki-lost-{}", std::process::id()));
+    let dir = TempDir::new();
     let names = ["first", "second"];
     let mounts = names.map(|name| json!({"name": name, "mountPath": format!("/{name}")}));
     let mut spec = one_container(json!({"volumeMounts": mounts}));
@@ -276,12 +263,11 @@ async fn missing_source_does_not_block_updates_of_other_volumes() {
     assert_eq!(contents, ["old", "new"]);
     rig.delete(0);
     rig.advance(SECOND).await;
-    let _ = std::fs::remove_dir_all(dir);
 }
 
 #[tokio::test(start_paused = true)]
 async fn image_volume_pull_failure_is_reported_as_a_waiting_reason() {
-    let dir = std::env::temp_dir().join(format!("kontiki-images-{}", std::process::id()));
+    let dir = TempDir::new();
     let mounts = json!([{"name": "v", "mountPath": "/v"}]);
     let spec = pod(json!({
         "containers": [
@@ -292,25 +278,16 @@ async fn image_volume_pull_failure_is_reported_as_a_waiting_reason() {
     }));
     let mut rig = Rig::over(spec, Some(dir.clone())).await;
     rig.fake.set_absent("data:1", true);
-    let reason = |rig: &Rig| {
-        let reported = rig.container_status(0);
-        reported
-            .state
-            .unwrap()
-            .waiting
-            .and_then(|waiting| waiting.reason)
-    };
     rig.advance(Duration::from_millis(500)).await;
-    assert_eq!(reason(&rig).as_deref(), Some("ErrImagePull"));
+    assert_eq!(rig.waiting_reason(0).unwrap(), "ErrImagePull");
     assert!(rig.fake.running("kontiki_other").is_some());
     rig.advance(3 * SECOND).await;
-    assert_eq!(reason(&rig).as_deref(), Some("ImagePullBackOff"));
+    assert_eq!(rig.waiting_reason(0).unwrap(), "ImagePullBackOff");
     rig.fake.set_absent("data:1", false);
     rig.advance(12 * SECOND).await;
-    assert_eq!(reason(&rig), None);
+    assert_eq!(rig.waiting_reason(0), None);
     let images = rig.fake.spec("kontiki_main").unwrap().images;
     assert_eq!((images.len(), images[0].target.as_str()), (1, "/v"));
     rig.delete(0);
     rig.advance(SECOND).await;
-    let _ = std::fs::remove_dir_all(dir);
 }

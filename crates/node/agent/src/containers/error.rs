@@ -1,0 +1,53 @@
+//! Why a container cannot be configured. The texts appear in events and in `CreateContainerConfigError` statuses.
+
+use std::io;
+use std::path::PathBuf;
+
+use kontiki_apimachinery::quantity;
+
+use super::downward_api;
+use super::env::file::SyntaxError;
+use crate::files::PathError;
+use crate::volumes::sub_path;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0} \"{1}\" not found")]
+    NotFound(&'static str, String),
+    #[error("couldn't find key {key} in {object}")]
+    MissingKey { key: String, object: String },
+    #[error("couldn't read environment file {0:?}: {1}")]
+    ReadEnvFile(String, #[source] io::Error),
+    #[error("environment file {0:?}: {1}")]
+    ParseEnvFile(String, #[source] SyntaxError),
+    #[error("no volume {0:?} in the pod")]
+    UnknownVolume(String),
+    #[error("volume {0} has volumeMode Block, but is specified in volumeMounts")]
+    BlockVolumeMounted(String),
+    #[error("volume {0} has volumeMode Filesystem, but is specified in volumeDevices")]
+    NotABlockVolume(String),
+    #[error(
+        "failed to resolve recursive read-only mode: volume {0:?} requested recursive read-only mode, \
+         but it is not supported by the runtime"
+    )]
+    RecursiveReadOnly(String),
+    #[error("container's runAsUser breaks non-root policy {container}")]
+    RootUser { container: String },
+    #[error("container has runAsNonRoot and image will run as root {container}")]
+    RootImage { container: String },
+    #[error(
+        "container has runAsNonRoot and image has non-numeric user ({user}), \
+         cannot verify user is non-root {container}"
+    )]
+    NonNumericUser { user: String, container: String },
+    #[error("cannot load seccomp profile {0:?}: {1}")]
+    Seccomp(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    DownwardApi(#[from] downward_api::Error),
+    #[error(transparent)]
+    Quantity(#[from] quantity::Error),
+    #[error(transparent)]
+    SubPath(#[from] sub_path::Error),
+    #[error(transparent)]
+    Path(#[from] PathError),
+}

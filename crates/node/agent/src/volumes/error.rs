@@ -1,0 +1,78 @@
+//! Why a volume cannot be set up. The texts appear in `FailedMount` events.
+
+use std::io;
+use std::path::PathBuf;
+
+use kontiki_apimachinery::quantity;
+
+use crate::containers::downward_api;
+use crate::csi;
+use crate::files::PathError;
+use crate::session::api_client;
+
+/// An error with the name of its volume.
+#[derive(Debug, thiserror::Error)]
+#[error("volume \"{0}\" : {1}")]
+pub struct VolumeError(String, #[source] Error);
+
+impl VolumeError {
+    pub fn new(volume: &str, source: impl Into<Error>) -> Self {
+        Self(volume.to_owned(), source.into())
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{0} \"{1}\" not found")]
+    NotFound(&'static str, String),
+    #[error("{0} \"{1}\" references non-existent key: {2}")]
+    MissingKey(&'static str, String, String),
+    #[error("no container {0:?}")]
+    UnknownContainer(String),
+    #[error("this kind of volume is not supported")]
+    UnsupportedVolume,
+    #[error("this kind of persistent volume is not supported on this node")]
+    UnsupportedPersistentVolume,
+    #[error("medium {0:?} is not supported")]
+    UnsupportedMedium(String),
+    #[error("PVC {claim} was not created for pod {pod} (pod is not owner)")]
+    NotOwner { claim: String, pod: String },
+    #[error("persistentvolumeclaim \"{0}\" is not bound")]
+    Unbound(String),
+    #[error("persistentvolume \"{volume}\" is not bound to persistentvolumeclaim \"{claim}\"")]
+    BoundElsewhere { volume: String, claim: String },
+    #[error("path \"{0}\" does not exist")]
+    MissingPath(PathBuf),
+    #[error("{0} is an invalid volume type")]
+    InvalidHostPathType(String),
+    #[error("hostPath type check failed: {0} is not {1}")]
+    WrongHostPathType(PathBuf, &'static str),
+    #[error("mount failed: {0}")]
+    Mount(#[source] io::Error),
+    #[error("mount failed: the NFS server did not respond in time")]
+    NfsTimeout,
+    #[error(
+        "mount failed: this node has no mount.nfs; install nfs-common (Debian, Ubuntu) or nfs-utils"
+    )]
+    NfsNotInstalled,
+    #[error("applyFSGroup failed: {0}")]
+    FsGroup(#[source] io::Error),
+    #[error("failed to fetch token")]
+    MissingToken,
+    #[error("failed to fetch token: {0}")]
+    FetchToken(#[source] api_client::Error),
+    #[error("token expired and refresh failed: {0}")]
+    RefreshToken(#[source] api_client::Error),
+    #[error(transparent)]
+    Csi(#[from] csi::Error),
+    #[error(transparent)]
+    DownwardApi(#[from] downward_api::Error),
+    #[error(transparent)]
+    Quantity(#[from] quantity::Error),
+    #[error(transparent)]
+    Runtime(#[from] kontiki_runtime::Error),
+    #[error(transparent)]
+    Path(#[from] PathError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
