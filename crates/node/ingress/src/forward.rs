@@ -86,12 +86,8 @@ async fn forward(
         let text = "the route has no valid backend";
         respond(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
-    let filters: Vec<&Filter> = matched
-        .rule
-        .filters
-        .iter()
-        .chain(&backend.filters)
-        .collect();
+    let filters = matched.rule.filters.iter().chain(&backend.filters);
+    let filters: Vec<&Filter> = filters.collect();
     remove_hop_by_hop_headers(&mut parts.headers);
     set_forwarded_headers(&mut parts, client, &authority);
     let authority = apply_request_filters(&mut parts, &filters, authority, matched.prefix_bytes);
@@ -100,15 +96,8 @@ async fn forward(
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(header::UPGRADE, protocol);
     }
-    let mut response = send(
-        proxy,
-        &matched,
-        backend,
-        parts,
-        SharedBody::new(body),
-        &authority,
-    )
-    .await?;
+    let body = SharedBody::new(body);
+    let mut response = send(proxy, &matched, backend, parts, body, &authority).await?;
     adapt_response(&mut response, client_side)?;
     let modifiers = filters.iter();
     for filter in modifiers.filter_map(|it| it.response_header_modifier.as_ref()) {
@@ -231,11 +220,8 @@ fn apply_request_filters(
         let Some(rewrite) = &filter.url_rewrite else {
             continue;
         };
-        if let Some(name) = rewrite
-            .hostname
-            .as_deref()
-            .and_then(|name| name.parse().ok())
-        {
+        let hostname = rewrite.hostname.as_deref();
+        if let Some(name) = hostname.and_then(|name| name.parse().ok()) {
             host = name;
         }
         if let Some(change) = &rewrite.path {
@@ -273,10 +259,8 @@ async fn send(
         let mut n_left = MAX_ATTEMPTS;
         loop {
             let Some(target) = endpoints.next() else {
-                return Err(respond(
-                    StatusCode::SERVICE_UNAVAILABLE,
-                    "the Service has no ready endpoints",
-                ));
+                let text = "the Service has no ready endpoints";
+                return Err(respond(StatusCode::SERVICE_UNAVAILABLE, text));
             };
             let request = request(parts.clone(), body.clone(), host, endpoints);
             let SendError {
@@ -295,14 +279,9 @@ async fn send(
             }
         }
     };
-    let timed_out = || {
-        respond(
-            StatusCode::GATEWAY_TIMEOUT,
-            "timed out waiting for the pod's response",
-        )
-    };
     let result = tokio::time::timeout(timeout, attempts).await;
-    result.unwrap_or_else(|_| Err(timed_out()))
+    let text = "timed out waiting for the pod's response";
+    result.unwrap_or_else(|_| Err(respond(StatusCode::GATEWAY_TIMEOUT, text)))
 }
 
 /// Builds the request in the HTTP version that the endpoints speak.

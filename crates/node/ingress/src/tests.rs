@@ -56,23 +56,16 @@ async fn describe_request(
         let response = response.header("connection", "upgrade");
         return Ok(response.body(Empty::new().boxed()).unwrap());
     }
-    let head = |name: &str| {
-        let value = request
-            .headers()
-            .get(name)
-            .map(|value| value.to_str().unwrap());
-        value.unwrap_or("-").to_owned()
+    let header_value = |name: &str| {
+        let value = request.headers().get(name);
+        value.map_or("-", |it| it.to_str().unwrap()).to_owned()
     };
     let host = match request.uri().authority() {
         Some(authority) => authority.to_string(),
-        None => head("host"),
+        None => header_value("host"),
     };
-    let mut text = format!(
-        "{:?} {} {host}{}",
-        request.version(),
-        request.method(),
-        request.uri().path()
-    );
+    let (version, method, path) = (request.version(), request.method(), request.uri().path());
+    let mut text = format!("{version:?} {method} {host}{path}");
     for name in [
         "x-forwarded-for",
         "x-forwarded-proto",
@@ -80,7 +73,7 @@ async fn describe_request(
         "cookie",
         "x-hop",
     ] {
-        text.push_str(&format!(" {}", head(name)));
+        text.push_str(&format!(" {}", header_value(name)));
     }
     let body = request.into_body().collect().await.unwrap().to_bytes();
     let mut trailers = HeaderMap::new();

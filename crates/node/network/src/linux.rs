@@ -105,10 +105,8 @@ impl Linux {
     }
 
     fn host_link(&self, pod_uid: &str) -> String {
-        format!(
-            "ktp{}",
-            short_hash(&format!("{}/{pod_uid}", self.names.hash), 11)
-        )
+        let hash = short_hash(&format!("{}/{pod_uid}", self.names.hash), 11);
+        format!("ktp{hash}")
     }
 
     /// The address at which pods reach this node.
@@ -228,31 +226,33 @@ impl Linux {
     }
 
     /// Opens the host ports of a connected pod, unless CNI plugins have done that.
-    async fn open_ports(&self, port: &PodAttachment) -> Result<()> {
-        let desired = port.host_ports.clone();
+    async fn open_ports(&self, attachment: &PodAttachment) -> Result<()> {
+        let desired = attachment.host_ports.clone();
         let plugins = self.plugins.as_ref();
         if desired.is_empty()
-            || self.host_ports.lock().get(&port.pod_uid) == Some(&desired)
-            || plugins.is_some_and(|plugins| plugins.handles_ports(port))
+            || self.host_ports.lock().get(&attachment.pod_uid) == Some(&desired)
+            || plugins.is_some_and(|plugins| plugins.handles_ports(attachment))
         {
             return Ok(());
         }
-        self.host_ports.lock().insert(port.pod_uid.clone(), desired);
+        self.host_ports
+            .lock()
+            .insert(attachment.pod_uid.clone(), desired);
         self.update_rules().await
     }
 
-    async fn attach_inner(&self, port: &PodAttachment) -> Result<Ipv4Addr> {
+    async fn attach_inner(&self, attachment: &PodAttachment) -> Result<Ipv4Addr> {
         let network = self.network.lock().clone().ok_or(Error::NotConfigured)?;
         if let Some(plugins) = &self.plugins {
-            let address = plugins.add(port).await?;
-            self.ipam.lock().adopt(&port.pod_uid, address);
+            let address = plugins.add(attachment).await?;
+            self.ipam.lock().adopt(&attachment.pod_uid, address);
             // The rules depend on the pod's address, which was unknown until now.
             self.update_rules().await?;
             return Ok(address);
         }
-        let address = port.address.ok_or(Error::NotConfigured)?;
+        let address = attachment.address.ok_or(Error::NotConfigured)?;
         let handle = connect()?;
-        let host_link = self.host_link(&port.pod_uid);
+        let host_link = self.host_link(&attachment.pod_uid);
         let gateway = network.ipv6.as_ref();
         let gateway = gateway.map(|ipv6| Ipam::gateway(ipv6.pod_cidr));
         let plan = namespace::Plan {
@@ -262,14 +262,14 @@ impl Linux {
             ipv6: self.ipv6_address(address).zip(gateway),
             mtu: self.mtu,
         };
-        match (namespace::has(port.pid, &plan).await?, plan.ipv6) {
+        match (namespace::has(attachment.pid, &plan).await?, plan.ipv6) {
             (PodLinkState::Missing, _) => {
                 links::delete(&handle, &host_link).await?;
-                namespace::connect(port.pid, plan).await?;
+                namespace::connect(attachment.pid, plan).await?;
             }
             // The pod was connected before the cluster became dual-stack.
             (PodLinkState::Ipv4Only, Some((address, gateway))) => {
-                namespace::connect_ipv6(port.pid, address, gateway).await?;
+                namespace::connect_ipv6(attachment.pid, address, gateway).await?;
             }
             _ => {}
         }
@@ -407,10 +407,10 @@ impl PodNetwork for Linux {
         plugins.map(|it| it.pods()).unwrap_or_default()
     }
 
-    fn attach<'a>(&'a self, port: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>> {
+    fn attach<'a>(&'a self, attachment: &'a PodAttachment) -> BoxFuture<'a, Result<Ipv4Addr>> {
         async move {
-            let address = self.attach_inner(port).await?;
-            self.open_ports(port).await?;
+            let address = self.attach_inner(attachment).await?;
+            self.open_ports(attachment).await?;
             Ok(address)
         }
         .boxed()

@@ -35,7 +35,7 @@ use crate::{Archive, AttachSpec, Error, ExecSpec, Output, Result, Runtime, Size,
 /// Decides how long a container runs before it exits, and with which code. `None` means that it does not exit.
 pub type Script = fn(&ContainerSpec) -> Option<(Duration, i32)>;
 
-/// Is called synchronously forevery event of a container.
+/// Is called synchronously for every event of a container.
 pub type Observer = Box<dyn Fn(&Container, EventKind) + Send + Sync>;
 
 /// A script under which containers with the argument `--once` exit with 0 after 100 ms.
@@ -77,6 +77,13 @@ struct State {
     exec_code: i32,
     memory_bytes: u64,
     calls: Calls,
+}
+
+impl State {
+    fn container(&mut self, id: &str) -> Result<&mut Container> {
+        let missing = || Error::NotFound(format!("no such container: {id}"));
+        self.containers.get_mut(id).ok_or_else(missing)
+    }
 }
 
 /// The most recent calls. The log is bounded, because hollow nodes run for a long time.
@@ -135,22 +142,15 @@ impl Fake {
     }
 
     pub fn names(&self) -> Vec<String> {
-        self.0
-            .state
-            .lock()
-            .containers
-            .values()
-            .map(|container| container.name.clone())
-            .collect()
+        let state = self.0.state.lock();
+        let containers = state.containers.values();
+        containers.map(|it| it.name.clone()).collect()
     }
 
     pub fn spec(&self, name_prefix: &str) -> Option<ContainerSpec> {
         let state = self.0.state.lock();
-        state
-            .specs
-            .values()
-            .find(|spec| spec.name.starts_with(name_prefix))
-            .cloned()
+        let mut specs = state.specs.values();
+        specs.find(|it| it.name.starts_with(name_prefix)).cloned()
     }
 
     /// The most recent calls that change something, such as `start NAME`.
@@ -217,15 +217,11 @@ impl Fake {
         if let Some(observer) = self.0.observer.get() {
             observer(container, kind);
         }
-        let pod_uid = container
-            .labels
-            .get(labels::POD_UID)
-            .cloned()
-            .unwrap_or_default();
+        let pod_uid = container.labels.get(labels::POD_UID).cloned();
         // There may be no subscribers.
         let _ = self.0.events.send(Event {
             id: container.id.clone(),
-            pod_uid,
+            pod_uid: pod_uid.unwrap_or_default(),
             kind,
         });
     }
@@ -238,14 +234,18 @@ impl Fake {
         act(&mut state)
     }
 
+    /// Like [`Self::with`], as a future that is ready at once.
+    fn ready<'a, T: Send + 'a>(
+        &self,
+        act: impl FnOnce(&mut State) -> Result<T>,
+    ) -> BoxFuture<'a, Result<T>> {
+        std::future::ready(self.with(act)).boxed()
+    }
+
     fn create_now(&self, spec: &ContainerSpec) -> Result<String> {
         let created_ms = self.0.clock.unix_ms();
         self.with(|state| {
-            if state
-                .containers
-                .values()
-                .any(|container| container.name == spec.name)
-            {
+            if state.containers.values().any(|it| it.name == spec.name) {
                 return Err(Error::Conflict(format!("the name {} is in use", spec.name)));
             }
             let id = format!("{:064x}", self.0.next_id.fetch_add(1, Ordering::Relaxed));
@@ -275,14 +275,12 @@ impl Fake {
             if state.starts_fail {
                 return Err(Error::Refused("no container can be started".into()));
             }
-            let container = state
-                .containers
-                .get_mut(id)
-                .ok_or_else(|| no_such_container(id))?;
+            let container = state.container(id)?;
             container.state = ContainerState::Running { started_ms };
             container.pid = 1;
-            state.calls.push(format!("start {}", container.name));
             self.emit_event(container, EventKind::Started);
+            let call = format!("start {}", container.name);
+            state.calls.push(call);
             Ok(state.specs.get(id).and_then(self.0.script))
         })?;
         if let Some((after, code)) = ends {
@@ -311,13 +309,9 @@ fn echo() -> Streams {
     }
 }
 
-fn no_such_container(id: &str) -> Error {
-    Error::NotFound(format!("no such container: {id}"))
-}
-
 impl Runtime for Fake {
     fn info(&self) -> BoxFuture<'_, Result<Info>> {
-        let info = self.with(|state| {
+        self.ready(|state| {
             let supported = state.recursive_read_only.clone();
             Ok(Info {
                 version: "fake://1".into(),
@@ -325,47 +319,33 @@ impl Runtime for Fake {
                 recursive_read_only: supported,
                 ..Info::default()
             })
-        });
-        std::future::ready(info).boxed()
+        })
     }
 
     fn list(&self, selector: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>> {
-        let matches = |container: &&Container| {
-            selector
-                .iter()
-                .all(|(name, value)| container.labels.get(*name) == Some(value))
-        };
-        let found = self.with(|state| {
-            let found = state
-                .containers
-                .values()
-                .filter(matches)
-                .map(|container| Summary {
-                    id: container.id.clone(),
-                    labels: container.labels.clone(),
-                    running: container.state.is_running(),
-                });
-            Ok(found.collect())
-        });
-        std::future::ready(found).boxed()
+        self.ready(|state| {
+            let all = state.containers.values();
+            let selected = all.filter(|it| {
+                selector
+                    .iter()
+                    .all(|(key, value)| it.labels.get(*key) == Some(value))
+            });
+            let summaries = selected.map(|container| Summary {
+                id: container.id.clone(),
+                labels: container.labels.clone(),
+                running: container.state.is_running(),
+            });
+            Ok(summaries.collect())
+        })
     }
 
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>> {
-        let found = self.with(|state| {
-            let by_name = || {
-                state
-                    .containers
-                    .values()
-                    .find(|container| container.name == id)
-            };
-            state
-                .containers
-                .get(id)
-                .or_else(by_name)
-                .cloned()
-                .ok_or_else(|| no_such_container(id))
-        });
-        std::future::ready(found).boxed()
+        self.ready(
+            |state| match state.containers.values().find(|it| it.name == id) {
+                Some(named) => Ok(named.clone()),
+                None => state.container(id).cloned(),
+            },
+        )
     }
 
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>> {
@@ -386,24 +366,18 @@ impl Runtime for Fake {
         id: &'a str,
         resources: ContainerResources,
     ) -> BoxFuture<'a, Result<()>> {
-        let updated = self.with(|state| {
-            let container = state
-                .containers
-                .get_mut(id)
-                .ok_or_else(|| no_such_container(id))?;
+        self.ready(|state| {
+            let container = state.container(id)?;
             container.resources = resources;
-            state.calls.push(format!("update {}", container.name));
+            let call = format!("update {}", container.name);
+            state.calls.push(call);
             Ok(())
-        });
-        std::future::ready(updated).boxed()
+        })
     }
 
     fn kill<'a>(&'a self, id: &'a str, signal: &'a str) -> BoxFuture<'a, Result<()>> {
         let ignored = self.with(|state| {
-            let name = state
-                .containers
-                .get(id)
-                .map_or("?", |container| container.name.as_str());
+            let name = state.containers.get(id).map_or("?", |it| &it.name);
             state.calls.push(format!("{signal} {name}"));
             Ok(state.ignores_sigterm && signal != "SIGKILL")
         });
@@ -418,67 +392,51 @@ impl Runtime for Fake {
     }
 
     fn remove<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {
-        let outcome = self.with(|state| {
+        self.ready(|state| {
             state.specs.remove(id);
             if let Some(container) = state.containers.remove(id) {
                 state.calls.push(format!("remove {}", container.name));
                 self.emit_event(&container, EventKind::Removed);
             }
             Ok(())
-        });
-        std::future::ready(outcome).boxed()
+        })
     }
 
     fn exec<'a>(&'a self, _id: &'a str, _argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
-        let code = self.with(|state| Ok(state.exec_code));
-        let result = code.map(|code| ExecResult {
-            code,
-            output: String::new(),
-        });
-        std::future::ready(result).boxed()
+        self.ready(|state| {
+            let (code, output) = (state.exec_code, String::new());
+            Ok(ExecResult { code, output })
+        })
     }
 
     fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>> {
-        let created = self.with(|state| {
-            let container = state
-                .containers
-                .get(id)
-                .ok_or_else(|| no_such_container(id))?;
-            if !container.state.is_running() {
+        self.ready(|state| {
+            if !state.container(id)?.state.is_running() {
                 return Err(Error::Conflict(format!("container {id} is not running")));
             }
             state.calls.push(format!("exec {}", spec.argv.join(" ")));
             Ok(spec.argv.join(" "))
-        });
-        std::future::ready(created).boxed()
+        })
     }
 
     fn exec_start<'a>(&'a self, _exec: &'a str, _tty: bool) -> BoxFuture<'a, Result<Streams>> {
-        std::future::ready(self.with(|_| Ok(echo()))).boxed()
+        self.ready(|_| Ok(echo()))
     }
 
     fn exec_resize<'a>(&'a self, exec: &'a str, size: Size) -> BoxFuture<'a, Result<()>> {
-        let resized = self.with(|state| {
+        self.ready(|state| {
             let Size { width, height } = size;
             state.calls.push(format!("resize {exec} {width}x{height}"));
             Ok(())
-        });
-        std::future::ready(resized).boxed()
+        })
     }
 
     fn exec_code<'a>(&'a self, _exec: &'a str) -> BoxFuture<'a, Result<Option<i32>>> {
-        std::future::ready(self.with(|state| Ok(Some(state.exec_code)))).boxed()
+        self.ready(|state| Ok(Some(state.exec_code)))
     }
 
     fn attach<'a>(&'a self, id: &'a str, _spec: &'a AttachSpec) -> BoxFuture<'a, Result<Streams>> {
-        let attached = self.with(|state| {
-            state
-                .containers
-                .get(id)
-                .ok_or_else(|| no_such_container(id))?;
-            Ok(echo())
-        });
-        std::future::ready(attached).boxed()
+        self.ready(|state| state.container(id).map(|_| echo()))
     }
 
     fn resize<'a>(&'a self, id: &'a str, size: Size) -> BoxFuture<'a, Result<()>> {
@@ -486,21 +444,17 @@ impl Runtime for Fake {
     }
 
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>> {
-        let used = self.with(|state| {
-            state
-                .containers
-                .get(id)
-                .ok_or_else(|| no_such_container(id))?;
+        self.ready(|state| {
+            state.container(id)?;
             Ok(Stats {
                 memory_bytes: state.memory_bytes,
                 ..Stats::default()
             })
-        });
-        std::future::ready(used).boxed()
+        })
     }
 
     fn disk<'a>(&'a self, _id: &'a str) -> BoxFuture<'a, Result<Disk>> {
-        std::future::ready(self.with(|_| Ok(Disk::default()))).boxed()
+        self.ready(|_| Ok(Disk::default()))
     }
 
     fn logs<'a>(
@@ -514,28 +468,27 @@ impl Runtime for Fake {
 
     fn events(
         &self,
-        selector: Vec<(&'static str, String)>,
+        _selector: Vec<(&'static str, String)>,
     ) -> BoxFuture<'_, Result<BoxStream<'static, Event>>> {
-        drop(selector); // A fake engine serves one node.
+        // The selector is ignored, because a fake engine serves one node.
         let stream = BroadcastStream::new(self.0.events.subscribe());
         let stream = stream
             .take_while(|event| std::future::ready(event.is_ok()))
             .filter_map(|event| std::future::ready(event.ok()));
-        std::future::ready(self.with(|_| Ok(stream.boxed()))).boxed()
+        self.ready(|_| Ok(stream.boxed()))
     }
 
     fn image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<Option<Image>>> {
         let has_all = self.0.latency.is_instant() || reference == PAUSE_IMAGE;
-        let found = self.with(|state| Ok(state.images.find(reference, has_all)));
-        std::future::ready(found).boxed()
+        self.ready(|state| Ok(state.images.find(reference, has_all)))
     }
 
     fn images(&self) -> BoxFuture<'_, Result<Vec<Image>>> {
-        std::future::ready(self.with(|_| Ok(Vec::new()))).boxed()
+        self.ready(|_| Ok(Vec::new()))
     }
 
     fn layers<'a>(&'a self, _id: &'a str) -> BoxFuture<'a, Result<Option<Vec<PathBuf>>>> {
-        std::future::ready(self.with(|_| Ok(None))).boxed()
+        self.ready(|_| Ok(None))
     }
 
     fn pull<'a>(
@@ -566,19 +519,18 @@ impl Runtime for Fake {
     }
 
     fn load(&self, _archive: Archive) -> BoxFuture<'_, Result<Vec<String>>> {
-        std::future::ready(self.with(|_| Ok(Vec::new()))).boxed()
+        self.ready(|_| Ok(Vec::new()))
     }
 
     fn save<'a>(&'a self, _references: &'a [String]) -> BoxFuture<'a, Result<Archive>> {
-        std::future::ready(self.with(|_| Ok(futures::stream::empty().boxed()))).boxed()
+        self.ready(|_| Ok(futures::stream::empty().boxed()))
     }
 
     fn remove_image<'a>(&'a self, reference: &'a str) -> BoxFuture<'a, Result<()>> {
-        let outcome = self.with(|state| {
+        self.ready(|state| {
             let id = state.images.remove(reference);
             state.calls.push(format!("remove-image {id}"));
             Ok(())
-        });
-        std::future::ready(outcome).boxed()
+        })
     }
 }

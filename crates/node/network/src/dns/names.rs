@@ -104,21 +104,17 @@ impl Zone {
             ["ns", "dns"] => lookup.addresses([self.server]),
             ["svc" | "pod" | "dns"] | [_, "pod"] => Answer::NoData,
             [dashed, _, "pod"] => {
-                let ips = (
-                    dashed.replace('-', ".").parse::<Ipv4Addr>(),
-                    dashed.replace('-', ":").parse::<Ipv6Addr>(),
-                );
-                match ips {
-                    (Ok(ip), _) => lookup.addresses([ip]),
-                    (_, Ok(ip)) => lookup.addresses([ip]),
-                    _ => Answer::NoName,
+                if let Ok(ip) = dashed.replace('-', ".").parse::<Ipv4Addr>() {
+                    return Some(lookup.addresses([ip]));
                 }
+                let ip = dashed.replace('-', ":").parse::<Ipv6Addr>();
+                ip.map_or(Answer::NoName, |ip| lookup.addresses([ip]))
             }
             [namespace, "svc"] => {
                 let ipv6 = self.ipv6.as_ref();
-                let is_there = self.ipv4.has_namespace(namespace)
+                let exists = self.ipv4.has_namespace(namespace)
                     || ipv6.is_some_and(|ipv6| ipv6.has_namespace(namespace));
-                if is_there {
+                if exists {
                     Answer::NoData
                 } else {
                     Answer::NoName

@@ -152,11 +152,8 @@ async fn names_follow_the_specification() {
         ("9.9.244.10.in-addr.arpa", TYPE::PTR, "NameError"),
         ("example.com", TYPE::A, "ServerFailure"),
     ] {
-        assert_eq!(
-            answer_text(&ask(&server, name, kind).await),
-            expected,
-            "{name} {kind:?}"
-        );
+        let text = answer_text(&ask(&server, name, kind).await);
+        assert_eq!(text, expected, "{name} {kind:?}");
     }
 }
 
@@ -193,10 +190,8 @@ async fn dual_stack_names_have_a_and_aaaa_records() {
         let digits: Vec<String> = digits.chars().rev().map(String::from).collect();
         format!("{}.ip6.arpa", digits.join("."))
     };
-    let (web, nobody) = (
-        reverse("fd000001000000000000000000000007"),
-        reverse("fd000001000000000000000000000008"),
-    );
+    let web = reverse("fd000001000000000000000000000007");
+    let nobody = reverse("fd000001000000000000000000000008");
     for (name, kind, expected) in [
         ("web.shop.svc.cluster.local", TYPE::A, "10.96.0.7"),
         ("web.shop.svc.cluster.local", TYPE::AAAA, "fd00:1::7"),

@@ -49,15 +49,9 @@ pub async fn has(pid: u32, plan: &Plan) -> Result<PodLinkState> {
         let Some(index) = links::index_of(&handle, POD_LINK).await? else {
             return Ok(PodLinkState::Missing);
         };
-        let addresses = handle
-            .address()
-            .get()
-            .set_link_index_filter(index)
-            .execute();
-        let addresses: Vec<_> = addresses
-            .try_collect()
-            .await
-            .map_err(|error| kernel("list addresses", &error))?;
+        let request = handle.address().get().set_link_index_filter(index);
+        let addresses = request.execute().try_collect::<Vec<_>>().await;
+        let addresses = addresses.map_err(|error| kernel("list addresses", &error))?;
         let has = |expected: IpAddr| {
             let attributes = addresses.iter().flat_map(|found| &found.attributes);
             attributes
@@ -159,11 +153,8 @@ async fn add_ipv6(handle: &Handle, index: u32, address: Ipv6Addr, gateway: Ipv6A
 
 async fn up(handle: &Handle, name: &str) -> Result<u32> {
     let message = LinkUnspec::new_with_name(name).up().build();
-    check(
-        handle.link().set(message).execute().await,
-        &[],
-        format!("set {name} up"),
-    )?;
+    let result = handle.link().set(message).execute().await;
+    check(result, &[], format!("set {name} up"))?;
     Ok(links::index_of(handle, name).await?.unwrap_or(0))
 }
 
@@ -172,10 +163,8 @@ pub async fn dial(pid: u32, port: u16) -> Result<TcpStream> {
     let stream = on_thread(move || {
         enter(pid)?;
         let at = |address: &SocketAddr| std::net::TcpStream::connect_timeout(address, DIAL);
-        let (v4, v6) = (
-            SocketAddr::from((Ipv4Addr::LOCALHOST, port)),
-            SocketAddr::from((Ipv6Addr::LOCALHOST, port)),
-        );
+        let v4 = SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let v6 = SocketAddr::from((Ipv6Addr::LOCALHOST, port));
         at(&v4).or_else(|first| {
             at(&v6).map_err(|_| kernel(format!("dial tcp4 {v4}: connect"), &first))
         })

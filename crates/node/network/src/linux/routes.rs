@@ -156,10 +156,8 @@ async fn ours<A: Address>(handle: &Handle, metric: u32) -> Result<Vec<(Cidr<A>, 
             && same_metric
             && route.header.protocol == PROTOCOL
         {
-            found.push((
-                Cidr::new(address, route.header.destination_prefix_length),
-                route,
-            ));
+            let prefix = Cidr::new(address, route.header.destination_prefix_length);
+            found.push((prefix, route));
         }
     }
     Ok(found)
@@ -204,22 +202,12 @@ pub async fn default_address<A: Address>() -> Result<Option<A>> {
         .try_collect()
         .await
         .map_err(|error| kernel("list addresses", &error))?;
-    let candidates: Vec<(bool, A)> = addresses
-        .iter()
-        .flat_map(|found| {
-            found
-                .attributes
-                .iter()
-                .map(|attribute| (found.header.index, attribute))
-        })
-        .filter_map(|(index, attribute)| {
-            let address = local(attribute).filter(|it| is_reachable(*it))?;
-            Some((Some(index) == default_link, A::from_ip(address)?))
-        })
-        .collect();
-    let best = candidates
-        .iter()
-        .find(|(on_default, _)| *on_default)
-        .or(candidates.first());
-    Ok(best.map(|(_, address)| *address))
+    let candidates = addresses.iter().flat_map(|found| {
+        let is_elsewhere = Some(found.header.index) != default_link;
+        let ips = found.attributes.iter().filter_map(local);
+        ips.filter(|ip| is_reachable(*ip))
+            .filter_map(move |ip| Some((is_elsewhere, A::from_ip(ip)?)))
+    });
+    let best = candidates.min_by_key(|(is_elsewhere, _)| *is_elsewhere);
+    Ok(best.map(|(_, address)| address))
 }

@@ -8,7 +8,7 @@ use super::types::{
     BackendRef, Condition, Gateway, HttpRoute, HttpRouteMatch, HttpRouteRule, ParentRef,
 };
 use super::{Why, World, is_reference_allowed};
-use crate::{Backend, Filter, Host, Listener, Match, PathMatch, Port, Routes, Rule};
+use crate::{Backend, Host, Listener, Match, PathMatch, Port, Routes, Rule};
 
 /// The result of evaluating an HTTPRoute.
 #[derive(Debug)]
@@ -59,24 +59,16 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn World) -> Evaluated {
             Some(reason) => Err(reason.clone()),
             None => attach(route, parent_ref, &gateway, resolver),
         };
-        proxy_listeners.extend(
-            accepted
-                .iter()
-                .flatten()
-                .map(|(_, listener)| listener.clone()),
-        );
+        let attached = accepted.iter().flatten();
+        proxy_listeners.extend(attached.map(|(_, listener)| listener.clone()));
         parents.push(Parent {
             parent_ref: parent_ref.clone(),
             accepted: accepted.map(|all| all.into_iter().map(|(name, _)| name).collect()),
             unresolved: unresolved.clone(),
         });
     }
-    let hosts: Vec<Host> = route
-        .spec
-        .hostnames
-        .iter()
-        .map(|it| Host::of_gateway(it))
-        .collect();
+    let hostnames = route.spec.hostnames.iter();
+    let hosts: Vec<Host> = hostnames.map(|it| Host::of_gateway(it)).collect();
     let backend = |reference| backend(reference, target(reference, namespace, resolver));
     let rules = route.spec.rules.iter().map(|rule| Rule {
         listeners: proxy_listeners.clone(),
@@ -121,11 +113,8 @@ fn attach(
     }
     let hosts_overlap = |listener: &&ListenerState<'_>| {
         let hosts = &route.spec.hostnames;
-        let listener_host = listener.host();
-        hosts.is_empty()
-            || hosts
-                .iter()
-                .any(|host| Host::of_gateway(host).intersects(&listener_host))
+        let intersects = |host: &String| Host::of_gateway(host).intersects(&listener.host());
+        hosts.is_empty() || hosts.iter().any(intersects)
     };
     let intersecting: Vec<_> = allowed.into_iter().filter(hosts_overlap).collect();
     if intersecting.is_empty() {
@@ -172,20 +161,12 @@ fn unsupported(rule: &HttpRouteRule) -> Option<Why> {
         let message = "regular expression matches are not supported";
         return Some(Why::new("UnsupportedValue", message));
     }
-    let backend_filters = rule
-        .backend_refs
-        .iter()
-        .flat_map(|backend| &backend.filters);
+    let backend_filters = rule.backend_refs.iter().flat_map(|it| &it.filters);
     let other = rule.filters.iter().chain(backend_filters).find(|filter| {
-        let Filter {
-            request_header_modifier,
-            response_header_modifier,
-            request_redirect,
-            url_rewrite,
-            ..
-        } = filter;
-        let headers = request_header_modifier.is_some() || response_header_modifier.is_some();
-        !headers && request_redirect.is_none() && url_rewrite.is_none()
+        filter.request_header_modifier.is_none()
+            && filter.response_header_modifier.is_none()
+            && filter.request_redirect.is_none()
+            && filter.url_rewrite.is_none()
     });
     other.map(|filter| {
         let message = format!("the filter {} is not supported", filter.kind);
@@ -227,11 +208,8 @@ fn target(
         let message = format!("{kind} {name} is not a Service with a port");
         return Err(Why::new("InvalidKind", message));
     };
-    if !is_reference_allowed(
-        resolver,
-        ("HTTPRoute", own_namespace),
-        ("", "Service", namespace, name),
-    ) {
+    let from = ("HTTPRoute", own_namespace);
+    if !is_reference_allowed(resolver, from, ("", "Service", namespace, name)) {
         let message = format!("no ReferenceGrant allows Service {namespace}/{name}");
         return Err(Why::new("RefNotPermitted", message));
     }

@@ -71,56 +71,28 @@ fn attached(namespace: &str, spec: Value) -> String {
 
 #[test]
 fn routes_attach_to_allowed_listeners_with_matching_hostnames() {
-    let to =
-        |section: &str| json!([{"name": "gate", "namespace": "infra", "sectionName": section}]);
-    let all = json!([{"name": "gate", "namespace": "infra"}]);
+    let section = |name: &str| json!({"parentRefs": [{"name": "gate", "namespace": "infra", "sectionName": name}]});
+    let gate = json!([{"name": "gate", "namespace": "infra"}]);
+    let all = || json!({"parentRefs": gate});
+    let host = |name: &str| json!({"parentRefs": gate, "hostnames": [name]});
+    let cors = json!({"parentRefs": gate, "rules": [{"filters": [{"type": "CORS", "cors": {}}]}]});
     for (namespace, spec, expected) in [
-        ("infra", json!({"parentRefs": all}), "any hosts"),
-        ("team", json!({"parentRefs": all}), "hosts team"),
-        ("other", json!({"parentRefs": all}), "hosts"),
-        (
-            "other",
-            json!({"parentRefs": all, "hostnames": ["x.a.io"]}),
-            "hosts",
-        ),
-        (
-            "other",
-            json!({"parentRefs": all, "hostnames": ["b.io"]}),
-            "NoMatchingListenerHostname",
-        ),
-        (
-            "other",
-            json!({"parentRefs": to("any")}),
-            "NotAllowedByListeners",
-        ),
-        (
-            "infra",
-            json!({"parentRefs": to("odd")}),
-            "NotAllowedByListeners",
-        ),
-        (
-            "infra",
-            json!({"parentRefs": to("none")}),
-            "NoMatchingParent",
-        ),
-        (
-            "infra",
-            json!({"parentRefs": all, "rules": [{"filters": [{"type": "CORS", "cors": {}}]}]}),
-            "UnsupportedValue",
-        ),
+        ("infra", all(), "any hosts"),
+        ("team", all(), "hosts team"),
+        ("other", all(), "hosts"),
+        ("other", host("x.a.io"), "hosts"),
+        ("other", host("b.io"), "NoMatchingListenerHostname"),
+        ("other", section("any"), "NotAllowedByListeners"),
+        ("infra", section("odd"), "NotAllowedByListeners"),
+        ("infra", section("none"), "NoMatchingParent"),
+        ("infra", cors, "UnsupportedValue"),
     ] {
-        assert_eq!(
-            attached(namespace, spec.clone()),
-            expected,
-            "{namespace} {spec}"
-        );
+        let listeners = attached(namespace, spec.clone());
+        assert_eq!(listeners, expected, "{namespace} {spec}");
     }
     let foreign = json!({"parentRefs": [{"name": "other"}, {"kind": "Service", "name": "gate"}]});
-    assert!(
-        evaluate(&route("infra", foreign), &FakeResolver::default())
-            .parents
-            .is_empty()
-    );
+    let evaluated = evaluate(&route("infra", foreign), &FakeResolver::default());
+    assert!(evaluated.parents.is_empty());
 }
 
 #[test]
@@ -131,15 +103,10 @@ fn invalid_listeners_report_reasons() {
     let served: Vec<bool> = states.iter().map(ListenerState::is_served).collect();
     assert_eq!(served, [true, true, true, false]);
     assert_eq!(states[2].secrets, [("infra".to_owned(), "cert".to_owned())]);
-    assert_eq!(
-        states[3].refused.as_ref().unwrap().reason,
-        "PortUnavailable"
-    );
-    assert_eq!(
-        states[3].unresolved.as_ref().unwrap().reason,
-        "InvalidRouteKinds"
-    );
-    assert!(!states[3].takes_http_routes);
+    let odd = &states[3];
+    assert_eq!(odd.refused.as_ref().unwrap().reason, "PortUnavailable");
+    assert_eq!(odd.unresolved.as_ref().unwrap().reason, "InvalidRouteKinds");
+    assert!(!odd.takes_http_routes);
 }
 
 #[test]
@@ -161,11 +128,8 @@ fn cross_namespace_backend_requires_a_reference_grant() {
             "to": [{"group": "", "kind": "Service", "name": name}],
         })),
     };
-    assert!(
-        evaluate(&route, &grant("api")).parents[0]
-            .unresolved
-            .is_some()
-    );
+    let other_service = evaluate(&route, &grant("api"));
+    assert!(other_service.parents[0].unresolved.is_some());
     let granted = evaluate(&route, &grant("web"));
     assert_eq!(granted.parents[0].unresolved, None);
     assert_eq!(granted.routes.rules[0].backends[0].service, "web");

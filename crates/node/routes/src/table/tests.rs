@@ -61,11 +61,8 @@ fn paths_match_by_segment_and_the_longest_wins() {
         ("/foo/bar/x?q=/", "bar"),
         ("/impl/x", "impl"),
     ] {
-        assert_eq!(
-            service(&table, &format!("GET a.io{path}")),
-            expected,
-            "{path}"
-        );
+        let found = service(&table, &format!("GET a.io{path}"));
+        assert_eq!(found, expected, "{path}");
     }
     assert_eq!(service(&table, "GET b.io/"), "none");
     let (host, parts) = request("GET a.io/foo/bar/x");
@@ -148,31 +145,19 @@ fn methods_headers_and_queries_narrow_a_path() {
         }],
         ..Rule::default()
     };
+    let query = edited(&|it| it.query = vec![named("q", "a b")]);
+    let headers = edited(&|it| it.headers = vec![named("x-v", "2")]);
+    let method = |name: &str| edited(&|it| it.method = Some(name.into()));
+    let path = edited(&|it| it.path = PathMatch::prefix("/long"));
     let routes = Routes {
         created: String::new(),
         rules: vec![
             rule("*.io", "plain", base.clone()),
-            rule(
-                "*.io",
-                "query",
-                edited(&|it| it.query = vec![named("q", "a b")]),
-            ),
-            rule(
-                "*.io",
-                "headers",
-                edited(&|it| it.headers = vec![named("x-v", "2")]),
-            ),
-            rule(
-                "*.io",
-                "post",
-                edited(&|it| it.method = Some("POST".into())),
-            ),
-            rule(
-                "*.io",
-                "path",
-                edited(&|it| it.path = PathMatch::prefix("/long")),
-            ),
-            rule("a.io", "host", edited(&|it| it.method = Some("PUT".into()))),
+            rule("*.io", "query", query),
+            rule("*.io", "headers", headers),
+            rule("*.io", "post", method("POST")),
+            rule("*.io", "path", path),
+            rule("a.io", "host", method("PUT")),
         ],
     };
     let table = Table::new([("x", &routes)]);
