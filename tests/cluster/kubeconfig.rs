@@ -98,14 +98,10 @@ impl Fixture {
         for args in COMMANDS {
             let output = self.run(args, &[]);
             let error = String::from_utf8_lossy(&output.stderr);
-            assert!(
-                !output.status.success() && error.contains(expected),
-                "{args:?}: {error}"
-            );
-            assert!(
-                !error.contains(&self.token),
-                "the error shows the token: {error}"
-            );
+            let is_expected = !output.status.success() && error.contains(expected);
+            assert!(is_expected, "{args:?}: {error}");
+            assert!(!error.contains(&self.token), "shows the token: {error}");
+            assert!(!error.contains("panicked"), "{args:?}: {error}");
         }
     }
 }
@@ -180,6 +176,9 @@ fn errors_do_not_quote_a_plugins_output_or_the_kubeconfig() {
     fixture.assert_fails_with("exit status: 3");
     fixture.use_plugin(credential.trim_end_matches('}'), 0);
     fixture.assert_fails_with("not an ExecCredential");
+    let malformed = json!({"token": format!("{}\n", fixture.token)});
+    fixture.use_plugin(&exec_credential(malformed), 0);
+    fixture.assert_fails_with("not a valid HTTP header value");
     fixture.write(
         ".kube/config",
         &format!("users:\n- user:\n    token: {}: x\n", fixture.token),
@@ -216,14 +215,44 @@ fn token_file_system_roots_and_skipped_verification_work() {
 }
 
 #[test]
-fn loopback_cluster_ignores_https_proxy_but_uses_proxy_url() {
+fn impersonation_applies_to_rest_and_grpc() {
+    let fixture = Fixture::new();
+    let mut user = json!({"token": fixture.token, "as": "jane"});
+    fixture.write_kubeconfig(with_ca(), user.clone());
+    fixture.assert_fails_with("jane");
+    user["as-groups"] = json!(["developers", "system:masters"]);
+    user["as-user-extra"] = json!({"example.com/scopes": ["view"]});
+    fixture.write_kubeconfig(with_ca(), user);
+    fixture.assert_works(&[]);
+}
+
+#[test]
+fn unsupported_user_fields_are_refused_or_cause_one_warning() {
+    let fixture = Fixture::new();
+    let provider = json!({"auth-provider": {"name": "oidc", "config": {}}});
+    let basic = json!({"username": "jane", "password": "secret"});
+    for (mut user, fields) in [(provider, "auth-provider"), (basic, "username, password")] {
+        fixture.write_kubeconfig(with_ca(), user.clone());
+        fixture.assert_fails_with(fields);
+        user["token"] = fixture.token.as_str().into();
+        fixture.write_kubeconfig(with_ca(), user);
+        // This command loads the kubeconfig twice.
+        let output = fixture.run(&["certificates", "revoke", "user", "jane"], &[]);
+        let warnings = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(warnings.matches(fields).count(), 1, "{warnings}");
+    }
+}
+
+#[test]
+fn only_proxy_url_selects_a_proxy() {
     let fixture = Fixture::new();
     let endpoint = fixture.server.trim_start_matches("https://");
     let (proxy, requests) = start_proxy(endpoint.to_owned());
     let user = json!({"token": fixture.token});
     fixture.write_kubeconfig(with_ca(), user.clone());
     for value in [&*proxy, "not a URL"] {
-        fixture.assert_works(&[("HTTPS_PROXY", value)]);
+        fixture.assert_works(&[("HTTPS_PROXY", value), ("https_proxy", value)]);
     }
     assert_eq!(requests.try_iter().count(), 0);
 
@@ -231,7 +260,8 @@ fn loopback_cluster_ignores_https_proxy_but_uses_proxy_url() {
     cluster["proxy-url"] = proxy.into();
     fixture.write_kubeconfig(cluster, user);
     for args in COMMANDS {
-        assert!(fixture.run(args, &[]).status.success(), "{args:?}");
+        let output = fixture.run(args, &[("NO_PROXY", "127.0.0.1")]);
+        assert!(output.status.success(), "{args:?}: {output:?}");
         assert_eq!(
             requests.try_iter().last(),
             Some(format!("CONNECT {endpoint} HTTP/1.1")),

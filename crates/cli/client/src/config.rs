@@ -2,7 +2,6 @@
 //! plugins.
 
 use std::fmt;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result, anyhow};
@@ -10,7 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
-use http::{Request, Uri};
+use http::{HeaderMap, Request, Uri};
 use kontiki_base::limits::HANDSHAKE_TIMEOUT;
 use kontiki_pki::Pair;
 use kube_client::client::middleware::AuthLayer;
@@ -19,6 +18,10 @@ use kube_client::config::ExecConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tower::{Layer as _, ServiceExt as _};
+
+/// The message with which `kube-client` panics if a plugin's token is not a valid header value. The panic is caught and turned
+/// into an error, so a panic hook should not report it.
+pub const MALFORMED_TOKEN_PANIC: &str = "token is not valid header";
 
 /// The address of an API server, how to verify it, and the client's credentials.
 #[derive(Debug, Clone)]
@@ -42,6 +45,8 @@ pub struct ConnectOptions {
     pub(crate) tls_server_name: Option<String>,
     pub(crate) proxy: Option<Uri>,
     pub(crate) plugin: Option<Arc<Plugin>>,
+    /// The `Impersonate-*` headers.
+    pub(crate) impersonation: HeaderMap,
 }
 
 /// A credential plugin (`exec`) that has been run, by the kind of credential that it returned.
@@ -89,10 +94,11 @@ impl Access {
         }
     }
 
-    /// The same server, with this token as the only credential.
+    /// The same server, with this token as the only credential and without impersonation.
     pub fn with_token(&self, token: &str) -> Self {
         let mut config = self.clone();
         (config.identity, config.options.plugin) = (None, None);
+        config.options.impersonation.clear();
         config.token = Some(token.to_owned());
         config
     }
@@ -102,8 +108,15 @@ impl Access {
         self.endpoint().starts_with("127.")
     }
 
-    pub(crate) fn is_loopback(&self) -> bool {
-        self.host() == "localhost" || self.host().parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    /// The headers that say who makes a request, over REST and gRPC alike: the token and the impersonation.
+    pub(crate) fn auth_headers(&self) -> Result<HeaderMap> {
+        let mut headers = self.options.impersonation.clone();
+        if let Some(token) = &self.token {
+            let value = format!("Bearer {token}").parse();
+            let value = value.context("the kubeconfig's token is malformed")?;
+            headers.insert(AUTHORIZATION, value);
+        }
+        Ok(headers)
     }
 
     /// The error message for a server that cannot be reached.
@@ -132,11 +145,10 @@ impl Access {
         if let Some(Plugin::Certificate(plugin, _)) = self.options.plugin.as_deref() {
             config.auth_info.exec = Some(plugin.clone());
         }
-        config.accept_invalid_certs = self.options.skips_tls_verification;
-        config
-            .tls_server_name
-            .clone_from(&self.options.tls_server_name);
-        config.proxy_url.clone_from(&self.options.proxy);
+        let options = &self.options;
+        config.accept_invalid_certs = options.skips_tls_verification;
+        config.tls_server_name = options.tls_server_name.clone();
+        config.proxy_url = options.proxy.clone();
         config.connect_timeout = Some(HANDSHAKE_TIMEOUT);
         // Commands report a failure at once, and callers that poll have their own timeouts.
         config.default_retry = false;
@@ -156,25 +168,20 @@ impl Access {
         let failed = || format!("the credential plugin {command:?} failed");
         let mut config = self.to_kube()?;
         config.auth_info.exec = Some(plugin.clone());
-        // The plugin blocks, possibly on a prompt. And `kube-client` panics if a token is not a valid header value.
+        // The plugin blocks, possibly on a prompt. The task also contains `MALFORMED_TOKEN_PANIC`.
         let run = tokio::task::spawn_blocking(move || {
             Ok(match config.auth_layer()? {
                 Some(layer) => Plugin::Token(layer),
                 None => Plugin::Certificate(plugin, config.rustls_client_config()?),
             })
         });
-        self.options.plugin = Some(Arc::new(
-            run.await
-                .with_context(failed)?
-                .map_err(sanitize)
-                .with_context(failed)?,
-        ));
-        if let Some(header) = self
-            .authorize(Request::new(String::new()))
-            .await?
-            .headers()
-            .get(AUTHORIZATION)
-        {
+        let plugin = match run.await {
+            Ok(plugin) => plugin.map_err(sanitize),
+            Err(_panic) => Err(anyhow!("its token is not a valid HTTP header value")),
+        };
+        self.options.plugin = Some(Arc::new(plugin.with_context(failed)?));
+        let request = self.authorize(Request::new(String::new())).await?;
+        if let Some(header) = request.headers().get(AUTHORIZATION) {
             self.token = header.to_str()?.strip_prefix("Bearer ").map(str::to_owned);
         }
         Ok(self)

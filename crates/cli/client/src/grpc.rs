@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use http::Uri;
+use http::{HeaderMap, Uri};
 use hyper_util::rt::TokioIo;
 use kontiki_pki::Pair;
 use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
@@ -22,8 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A host name that the certificates of all replicas contain.
 pub const SERVER_NAME: &str = "kubernetes";
 
-/// A channel that sends the client's bearer token with each call.
-pub type AuthorizedChannel = InterceptedService<Channel, Bearer>;
+/// A channel that sends the client's token and impersonation with each call.
+pub type AuthorizedChannel = InterceptedService<Channel, AuthHeaders>;
 pub type Cluster = ClusterServiceClient<AuthorizedChannel>;
 
 /// Opens a channel to an API server. It presents the client certificate, but no token.
@@ -68,34 +68,22 @@ pub async fn replica(endpoint: &str, ca_pem: &str, pair: &Pair) -> Result<Channe
         .with_context(|| format!("no replica answers at {endpoint}"))
 }
 
-/// Adds the `authorization` header to each call, if the client has a token.
+/// Adds the client's token and impersonation to the metadata of each call.
 #[derive(Clone)]
-pub struct Bearer(pub(crate) Option<MetadataValue<Ascii>>);
+pub struct AuthHeaders(HeaderMap);
 
-impl Bearer {
-    pub(crate) fn new(config: &Access) -> Result<Self> {
-        let header = config
-            .token
-            .as_ref()
-            .map(|token| format!("Bearer {token}").parse())
-            .transpose();
-        Ok(Self(header.context("the kubeconfig's token is malformed")?))
-    }
-}
-
-impl Interceptor for Bearer {
+impl Interceptor for AuthHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(header) = &self.0 {
-            request
-                .metadata_mut()
-                .insert("authorization", header.clone());
-        }
+        let mut headers = std::mem::take(request.metadata_mut()).into_headers();
+        headers.extend(self.0.clone());
+        *request.metadata_mut() = MetadataMap::from_headers(headers);
         Ok(request)
     }
 }
 
 pub fn authorize(channel: Channel, config: &Access) -> Result<AuthorizedChannel> {
-    Ok(InterceptedService::new(channel, Bearer::new(config)?))
+    let headers = AuthHeaders(config.auth_headers()?);
+    Ok(InterceptedService::new(channel, headers))
 }
 
 /// Connects a generated client, given by its `with_origin` constructor, which honours a path in the server's URL.

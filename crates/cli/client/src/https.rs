@@ -251,11 +251,10 @@ pub(crate) fn request<B>(
         .uri(uri)
         .header("user-agent", "kontiki")
         .header("accept", "application/json")
-        .header("content-type", content_type);
-    if let Some(token) = &config.token {
-        request = request.header("authorization", format!("Bearer {token}"));
-    }
-    Ok(request.body(body)?)
+        .header("content-type", content_type)
+        .body(body)?;
+    request.headers_mut().extend(config.auth_headers()?);
+    Ok(request)
 }
 
 fn success_body(

@@ -32,26 +32,13 @@ pub struct KubeconfigArgs {
     /// Kubeconfig context [default: the current context]
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    #[arg(skip)]
-    ignores_proxies: bool,
 }
 
 impl KubeconfigArgs {
-    /// Selects a replica's own kubeconfig. A replica reaches its cluster directly, whatever `HTTPS_PROXY` says.
-    pub fn direct(path: PathBuf) -> Self {
-        Self {
-            kubeconfig: Some(path),
-            context: None,
-            ignores_proxies: true,
-        }
-    }
-
     /// Uses `path` unless `--kubeconfig` was given.
-    pub fn or_file(self, path: Option<PathBuf>) -> Self {
-        Self {
-            kubeconfig: self.kubeconfig.or(path),
-            ..self
-        }
+    pub fn or_file(mut self, path: Option<PathBuf>) -> Self {
+        self.kubeconfig = self.kubeconfig.or(path);
+        self
     }
 
     /// The files to read: `--kubeconfig`, or else the files of `KUBECONFIG` that exist, or else that of `kontiki up`, or else
@@ -116,24 +103,22 @@ impl KubeconfigArgs {
     }
 
     async fn resolve(&self, merged: &MergedKubeconfig) -> Result<Access> {
-        let mut client_config = merged.static_config()?;
-        if let Some(pair) = &client_config.identity {
+        let mut config = merged.static_config()?;
+        if let Some(pair) = &config.identity {
             kontiki_pki::check_kubeconfig_dates(&pair.cert_pem)?;
         }
-        if !self.ignores_proxies {
-            client_config.options.proxy = merged.proxy(&client_config)?;
-        }
+        merged.check_unsupported_fields(&config)?;
+        config.options.proxy = merged.proxy()?;
+        config.options.impersonation = merged.impersonation()?;
         // As in kubectl, a static token takes precedence over a plugin.
         match merged.exec_plugin()? {
-            Some(plugin) if client_config.token.is_none() => {
-                client_config.with_exec_plugin(plugin).await
-            }
-            _ => Ok(client_config),
+            Some(plugin) if config.token.is_none() => config.with_exec_plugin(plugin).await,
+            _ => Ok(config),
         }
     }
 }
 
-/// Reads the current context of a kubeconfig that Kontiki has written. It uses neither a proxy nor a credential plugin.
+/// Reads the current context of a kubeconfig that Kontiki has written, without a proxy, impersonation or credential plugin.
 pub fn read(path: &Path) -> Result<Access> {
     MergedKubeconfig::read(&[path.to_owned()], None)?.static_config()
 }

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::Parser as _;
+use kontiki_client::config::MALFORMED_TOKEN_PANIC;
 
 /// Also serves RocksDB's C++ code. With the system allocator, allocation takes a third of a write's CPU time
 /// (`docs/design/dependencies.md`).
@@ -13,7 +14,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const BROKEN_PIPE: i32 = 141;
 
 fn main() -> ExitCode {
-    exit_on_broken_pipe();
+    set_panic_hook();
     let cli = kontiki::commands::Cli::parse();
     match cli.run() {
         Ok(()) => ExitCode::SUCCESS,
@@ -25,14 +26,16 @@ fn main() -> ExitCode {
 }
 
 /// Exits quietly when the reader of the output closes it (`kontiki status | head -n 1`). SIGPIPE itself remains ignored,
-/// because it would also end a command whose connection breaks.
-fn exit_on_broken_pipe() {
+/// because it would also end a command whose connection breaks. Also hides a panic that the client reports as an error.
+fn set_panic_hook() {
     let report = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let message = panic.payload_as_str().unwrap_or_default();
         if message.starts_with("failed printing to std") && message.contains("Broken pipe") {
             std::process::exit(BROKEN_PIPE);
         }
-        report(panic);
+        if !message.starts_with(MALFORMED_TOKEN_PANIC) {
+            report(panic);
+        }
     }));
 }

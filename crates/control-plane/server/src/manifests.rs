@@ -49,7 +49,7 @@ pub async fn run(data_dir: PathBuf, mut leadership: watch::Receiver<Leadership>)
     }
     // Without a leader, every file would fail.
     let _ = leadership.wait_for(|it| it.leader.is_some()).await;
-    let kubeconfig = KubeconfigArgs::direct(data_dir.join("kubeconfig"));
+    let kubeconfig = KubeconfigArgs::default().or_file(Some(data_dir.join("kubeconfig")));
     let mut attempts = Attempts::default();
     loop {
         for (path, stamp) in attempts.due(&folder) {

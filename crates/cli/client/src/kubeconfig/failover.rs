@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use kontiki_failover::{Failure, NoReplica, ReplicaPicker};
 use kontiki_proto::cluster::WatchReplicasResponse;
 
@@ -30,8 +30,12 @@ impl KubeconfigArgs {
         }
         let mut configured = listed.unwrap_or_default();
         configured.push(client_config.endpoint().to_owned());
-        let mut picker =
-            ReplicaPicker::new(configured).with_authorization(grpc::Bearer::new(&client_config)?.0);
+        let bearer = client_config.token.as_ref();
+        let bearer = bearer
+            .map(|token| format!("Bearer {token}").parse())
+            .transpose();
+        let bearer = bearer.context("the kubeconfig's token is malformed")?;
+        let mut picker = ReplicaPicker::new(configured).with_authorization(bearer);
         if let Some(file) = cache_file(&client_config) {
             picker = picker.with_file(file);
         }

@@ -2,14 +2,16 @@
 //! name wins.
 
 use std::path::{Path, PathBuf};
+use std::sync::Once;
 
 use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use http::Uri;
-use kontiki_io::files;
+use http::{HeaderMap, HeaderName, Uri};
+use kontiki_io::{files, output};
 use kontiki_pki::{Pair, elliptic};
 use kube_client::config::{AuthInfo, Cluster, Context, ExecConfig, Kubeconfig, KubeconfigError};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize as _;
 
 use super::REPLICAS_EXTENSION;
@@ -19,7 +21,6 @@ use crate::config::{Access, ConnectOptions};
 pub struct MergedKubeconfig {
     /// The file names, for errors.
     files: String,
-    kubeconfig: Kubeconfig,
     context: Context,
     cluster: Cluster,
     user: AuthInfo,
@@ -28,11 +29,8 @@ pub struct MergedKubeconfig {
 impl MergedKubeconfig {
     /// Selects `context`, or else the current context.
     pub fn read(paths: &[PathBuf], context: Option<&str>) -> Result<Self> {
-        let files = paths
-            .iter()
-            .map(|path| path.display().to_string())
-            .collect::<Vec<_>>()
-            .join(", ");
+        let names: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
+        let files = names.join(", ");
         let mut kubeconfig = Kubeconfig::default();
         for path in paths {
             kubeconfig = kubeconfig
@@ -45,22 +43,13 @@ impl MergedKubeconfig {
             .with_context(|| {
                 format!("{files} has no current context; select one with --context")
             })?;
-        let context = kubeconfig
-            .contexts
-            .iter()
-            .find(|entry| entry.name == name)
-            .and_then(|entry| entry.context.clone())
-            .with_context(|| {
-                let names: Vec<&str> = kubeconfig
-                    .contexts
-                    .iter()
-                    .map(|entry| &*entry.name)
-                    .collect();
-                format!(
-                    "there is no context {name:?} in {files}, which has: {}",
-                    names.join(", ")
-                )
-            })?;
+        let contexts = &kubeconfig.contexts;
+        let entry = contexts.iter().find(|entry| entry.name == name);
+        let Some(context) = entry.and_then(|entry| entry.context.clone()) else {
+            let names: Vec<&str> = contexts.iter().map(|entry| &*entry.name).collect();
+            let names = names.join(", ");
+            bail!("there is no context {name:?} in {files}, which has: {names}");
+        };
         let cluster = kubeconfig
             .clusters
             .iter()
@@ -77,10 +66,8 @@ impl MergedKubeconfig {
                 .auth_info
                 .clone(),
         };
-        kubeconfig.current_context = Some(name);
         Ok(Self {
             files,
-            kubeconfig,
             context,
             cluster,
             user: user.unwrap_or_default(),
@@ -88,11 +75,8 @@ impl MergedKubeconfig {
     }
 
     pub fn namespace(&self) -> &str {
-        self.context
-            .namespace
-            .as_deref()
-            .filter(|name| !name.is_empty())
-            .unwrap_or("default")
+        let namespace = self.context.namespace.as_deref();
+        non_empty(namespace).unwrap_or("default")
     }
 
     pub fn cluster_name(&self) -> &str {
@@ -111,7 +95,7 @@ impl MergedKubeconfig {
             .with_context(|| format!("{}: invalid extension {REPLICAS_EXTENSION}", self.files))
     }
 
-    /// The settings that only depend on files: everything but the proxy and the credential plugin.
+    /// The server, its authorities, and the credentials that come from files.
     pub fn static_config(&self) -> Result<Access> {
         let Self { cluster, user, .. } = self;
         // `kube-client` only exposes the key and the token by serializing them.
@@ -128,25 +112,17 @@ impl MergedKubeconfig {
             secrets["client-key-data"].as_str(),
             user.client_key.as_deref(),
         )?;
-        let token = match (
-            secrets["token"].as_str().filter(|token| !token.is_empty()),
-            &user.token_file,
-        ) {
+        let token = match (non_empty(secrets["token"].as_str()), &user.token_file) {
             (Some(token), _) => Some(token.to_owned()),
             // `kube-client` would send the file's final newline.
             (None, Some(file)) => Some(files::read(Path::new(file))?.trim().to_owned()),
             (None, None) => None,
         };
+        let (files, name) = (&self.files, self.cluster_name());
+        let server = normalize_server(cluster.server.as_deref().unwrap_or_default())
+            .with_context(|| format!("{files}: invalid server of cluster {name:?}"))?;
         Ok(Access {
-            server: normalize_server(cluster.server.as_deref().unwrap_or_default()).with_context(
-                || {
-                    format!(
-                        "{}: invalid server of cluster {:?}",
-                        self.files,
-                        self.cluster_name()
-                    )
-                },
-            )?,
+            server,
             ca_pem: ca.unwrap_or_default(),
             identity: cert.zip(key).map(|(cert_pem, key_pem)| Pair {
                 cert_pem,
@@ -161,22 +137,64 @@ impl MergedKubeconfig {
         })
     }
 
-    /// The proxy from `proxy-url`, or from `HTTPS_PROXY` and `NO_PROXY`. As in kubectl, the variables do not apply to loopback.
-    pub fn proxy(&self, client_config: &Access) -> Result<Option<Uri>> {
-        if client_config.is_loopback()
-            && self.cluster.proxy_url.as_deref().is_none_or(str::is_empty)
-        {
-            return Ok(None);
-        }
-        let Some(proxy) = kube_client::Config::try_from(self.kubeconfig.clone())?.proxy_url else {
+    /// The cluster's `proxy-url`. Unlike kubectl, commands never use `HTTPS_PROXY`: scripts that set it for other programs rely
+    /// on a direct connection. `kube-client` reads the variable only when it converts a kubeconfig itself.
+    pub fn proxy(&self) -> Result<Option<Uri>> {
+        let Some(url) = non_empty(self.cluster.proxy_url.as_deref()) else {
             return Ok(None);
         };
+        let proxy: Uri = url.parse().context("invalid proxy-url")?;
         match proxy.scheme_str() {
             None => Ok(Some(format!("http://{proxy}").parse()?)),
             Some("http" | "socks5" | "socks5h") => Ok(Some(proxy)),
             // The URL is not quoted, because it may contain a password.
             Some(other) => bail!("unsupported proxy scheme {other:?}: expected http or socks5"),
         }
+    }
+
+    /// The headers for `as`, `as-uid`, `as-groups` and `as-user-extra`.
+    pub fn impersonation(&self) -> Result<HeaderMap> {
+        let (user, mut headers) = (&self.user, HeaderMap::new());
+        let mut append = |field: &str, suffix: &str, values: &[String]| {
+            let name = HeaderName::try_from(format!("impersonate-{suffix}"))?;
+            for value in values {
+                let invalid = || format!("{}: invalid `{field}` {value:?}", self.files);
+                headers.append(&name, value.parse().with_context(invalid)?);
+            }
+            anyhow::Ok(())
+        };
+        append("as", "user", user.impersonate.as_slice())?;
+        append("as-uid", "uid", user.impersonate_uid.as_slice())?;
+        let groups = user.impersonate_groups.as_deref();
+        append("as-groups", "group", groups.unwrap_or_default())?;
+        for (key, values) in user.impersonate_user_extra.iter().flatten() {
+            let key = utf8_percent_encode(key, NON_ALPHANUMERIC);
+            append("as-user-extra", &format!("extra-{key}"), values)?;
+        }
+        Ok(headers)
+    }
+
+    /// Refuses a user with `auth-provider`, `username` or `password`. Beside a client certificate or `token`, and without
+    /// `exec`, these fields only cause a warning, because existing scripts rely on such entries.
+    pub fn check_unsupported_fields(&self, config: &Access) -> Result<()> {
+        static WARNING: Once = Once::new();
+        let user = serde_json::to_value(&self.user)?;
+        let is_set = |field: &str| !user[field].is_null() && user[field] != "";
+        let mut fields = vec!["auth-provider", "username", "password"];
+        fields.retain(|field| is_set(field));
+        if fields.is_empty() {
+            return Ok(());
+        }
+        let (files, fields) = (&self.files, fields.join(", "));
+        let name = self.context.user.as_deref().unwrap_or_default();
+        let problem = format!("{files}: user {name:?} has unsupported fields ({fields})");
+        ensure!(
+            (config.identity.is_some() || is_set("token")) && !is_set("exec"),
+            "{problem}; remove them, and use a client certificate, a token or an exec plugin"
+        );
+        let warning = format!("warning: {problem}; using its certificate or token instead");
+        WARNING.call_once(|| output::write_stderr_line(&warning));
+        Ok(())
     }
 
     /// The user's credential plugin, if there is one.
@@ -187,6 +205,10 @@ impl MergedKubeconfig {
         }
         Ok(plugin)
     }
+}
+
+fn non_empty(text: Option<&str>) -> Option<&str> {
+    text.filter(|text| !text.is_empty())
 }
 
 fn read_file(path: &Path) -> Result<Kubeconfig> {
