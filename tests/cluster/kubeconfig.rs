@@ -63,11 +63,8 @@ impl Fixture {
         self.write("output", output);
         let script =
             format!("#!/bin/sh\necho run >>\"$HOME/runs\"\ncat \"$HOME/output\"\nexit {code}\n");
-        fs::set_permissions(
-            self.write("login", &script),
-            fs::Permissions::from_mode(0o700),
-        )
-        .unwrap();
+        let login = self.write("login", &script);
+        fs::set_permissions(login, fs::Permissions::from_mode(0o700)).unwrap();
         let exec = json!({"apiVersion": "client.authentication.k8s.io/v1", "command": "../login"});
         self.write_kubeconfig(with_ca(), json!({"exec": exec}));
     }
@@ -159,10 +156,8 @@ fn exec_plugin_supplies_a_token_or_a_certificate() {
         );
     }
 
-    let pair = kubeconfig::read(&fixture.cluster.kubeconfig())
-        .unwrap()
-        .identity
-        .unwrap();
+    let admin = kubeconfig::read(&fixture.cluster.kubeconfig()).unwrap();
+    let pair = admin.identity.unwrap();
     let status = json!({"clientCertificateData": pair.cert_pem, "clientKeyData": pair.key_pem});
     fixture.use_plugin(&exec_credential(status), 0);
     fixture.assert_works(&[]);
@@ -179,10 +174,8 @@ fn errors_do_not_quote_a_plugins_output_or_the_kubeconfig() {
     let malformed = json!({"token": format!("{}\n", fixture.token)});
     fixture.use_plugin(&exec_credential(malformed), 0);
     fixture.assert_fails_with("not a valid HTTP header value");
-    fixture.write(
-        ".kube/config",
-        &format!("users:\n- user:\n    token: {}: x\n", fixture.token),
-    );
+    let invalid = format!("users:\n- user:\n    token: {}: x\n", fixture.token);
+    fixture.write(".kube/config", &invalid);
     fixture.assert_fails_with("line 3");
 }
 

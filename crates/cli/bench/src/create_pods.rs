@@ -2,20 +2,20 @@
 
 use std::sync::{Arc, LazyLock};
 
+use anyhow::Result;
 use bytes::Bytes;
-use futures::FutureExt as _;
 use serde_json::json;
 
 use super::load;
 use super::operations::RequestFn;
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
+use super::report::Results;
 
-pub const BENCH: Bench = Bench {
-    name: "create-pods",
-    default_count: 20_000,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| load::run(load, creates(load, 0)).boxed()),
-};
+pub const BENCH: Bench = Bench::new("create-pods", 20_000, |load| Box::pin(run_bench(load)));
+
+async fn run_bench(load: &BenchParams) -> Result<Results> {
+    load::run(load, creates(load, 0)).await
+}
 
 /// Requests that create pods, numbered from `first`.
 pub fn creates(load: &BenchParams, first: usize) -> Arc<RequestFn> {
@@ -39,11 +39,9 @@ pub fn pod(idx: usize) -> Bytes {
 }
 
 fn pod_template() -> serde_json::Value {
-    let env: Vec<_> = (0..8)
-        .map(
-            |n| json!({ "name": format!("SETTING_{n}"), "value": format!("value-of-setting-{n}") }),
-        )
-        .collect();
+    let setting =
+        |n| json!({ "name": format!("SETTING_{n}"), "value": format!("value-of-setting-{n}") });
+    let env: Vec<_> = (0..8).map(setting).collect();
     json!({
         "apiVersion": "v1",
         "kind": "Pod",

@@ -14,9 +14,9 @@ const DURATION: Duration = Duration::from_secs(1);
 pub async fn syncs_per_s(folder: &Path) -> Result<f64> {
     let path = folder.join(format!(".kontiki-bench-{}", std::process::id()));
     tokio::task::spawn_blocking(move || {
-        let run_bench = measure(&path);
+        let rate = measure(&path);
         let _ = fs::remove_file(&path);
-        run_bench.with_context(|| format!("cannot measure the disk of {}", path.display()))
+        rate.with_context(|| format!("cannot measure the disk of {}", path.display()))
     })
     .await?
 }

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
-use futures::FutureExt as _;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::config::Access;
 use kontiki_client::https::Client;
@@ -23,7 +22,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::load::{self, json_bytes};
 use super::operations::Worker;
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::{Results, latency_stats};
 
 const PROBE_PERIOD: Duration = Duration::from_millis(10);
@@ -33,12 +32,7 @@ const PROBE_CONNECTIONS: usize = 16;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub const BENCH: Bench = Bench {
-    name: "failover",
-    default_count: 20,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench = Bench::new("failover", 20, |load| Box::pin(run_bench(load)));
 
 struct Cluster {
     layout: Layout,
@@ -53,11 +47,9 @@ struct Prober {
 }
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
-    let local = load
-        .processes
-        .local
-        .clone()
-        .context("the failover benchmark needs the --data-dir of a `kontiki up` cluster")?;
+    let local = load.processes.local.clone();
+    let local =
+        local.context("the failover benchmark needs the --data-dir of a `kontiki up` cluster")?;
     let cluster = Cluster::open(local)?;
     let meter = load.processes.meter();
     let mut gaps = Vec::new();
@@ -119,19 +111,18 @@ impl Cluster {
         let mut connection = Client::new(self.client_config(id))?.connect().await?;
         let path = config_maps(namespace);
         let body = config_map(&format!("settled-{id}"), "");
-        let response = timeout(ROUND_TIMEOUT, connection.send("POST", &path, body)).await??;
-        response.check_created()
+        timeout(ROUND_TIMEOUT, connection.create(&path, body)).await?
     }
 
-    /// The leader according to the first replica, other than `except`, that knows one.
-    async fn leader(&self, except: Option<u64>) -> Result<u64> {
-        for id in self.ids().filter(|id| Some(*id) != except) {
+    /// The leader according to the first replica that knows one.
+    async fn leader(&self) -> Result<u64> {
+        for id in self.ids() {
             let Ok(mut cluster) = grpc::cluster(&self.client_config(id)).await else {
                 continue;
             };
             let status = cluster.get_status(GetStatusRequest {}).await;
             let leader = status.map_or(0, |status| status.into_inner().leader_id);
-            if leader != 0 && Some(leader) != except {
+            if leader != 0 {
                 return Ok(leader);
             }
         }
@@ -140,7 +131,7 @@ impl Cluster {
 
     /// Kills the leader, and returns the time until a write is acknowledged again.
     async fn kill_leader(&self, namespace: &str) -> Result<Duration> {
-        let leader = self.leader(None).await?;
+        let leader = self.leader().await?;
         let (free, mut probers) = mpsc::channel(PROBE_CONNECTIONS * self.settings.servers as usize);
         for idx in 0..PROBE_CONNECTIONS {
             for id in self.ids().filter(|id| *id != leader) {
@@ -190,11 +181,8 @@ impl Prober {
     async fn open(client: Client, namespace: &str, replica: u64, idx: usize) -> Result<Self> {
         let name = format!("probe-{replica}-{idx}");
         let mut worker = Worker::open(client).await?;
-        let path = config_maps(namespace);
-        worker
-            .send("POST", &path, config_map(&name, ""))
-            .await?
-            .check_created()?;
+        let (path, body) = (config_maps(namespace), config_map(&name, ""));
+        worker.send("POST", &path, body).await?.check_created()?;
         Ok(Self { name, worker })
     }
 

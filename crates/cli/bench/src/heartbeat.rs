@@ -4,32 +4,25 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use futures::FutureExt as _;
 use kontiki_client::https::Client;
 use kontiki_local::settings::{Settings, loopback};
 use tokio::time::sleep;
 
 use super::nodes;
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::Results;
 
 /// `--count` is the duration in seconds.
-pub const BENCH: Bench = Bench {
-    name: "heartbeat",
-    default_count: 30,
-    default_connections: CONNECTIONS,
-    run: |load| run_bench(load).boxed(),
-};
+pub const BENCH: Bench =
+    Bench::new("heartbeat", 30, |load| Box::pin(run_bench(load))).without_namespace();
 
 /// The heartbeat interval that `nodesPerCore` assumes.
 const PERIOD_S: f64 = 10.0;
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
-    let local = load
-        .processes
-        .local
-        .as_ref()
-        .context("the heartbeat benchmark needs the --data-dir of a `kontiki up` cluster")?;
+    let local = load.processes.local.as_ref();
+    let local =
+        local.context("the heartbeat benchmark needs the --data-dir of a `kontiki up` cluster")?;
     let settings: Settings = kontiki_config::load(&local.settings())?;
     let client_config = kontiki_client::kubeconfig::read(&local.kubeconfig())?;
     let replicas: Vec<Client> = settings

@@ -3,20 +3,15 @@
 use std::time::Duration;
 
 use anyhow::Result;
-use futures::FutureExt as _;
 use tokio::time::sleep;
 
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::Results;
 use super::usage::CLIENT;
 
 /// `--count` is the duration in seconds. Each second counts as one operation.
-pub const BENCH: Bench = Bench {
-    name: "idle",
-    default_count: 30,
-    default_connections: CONNECTIONS,
-    run: |load| run_bench(load).boxed(),
-};
+pub const BENCH: Bench =
+    Bench::new("idle", 30, |load| Box::pin(run_bench(load))).without_namespace();
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     load.processes.check()?;

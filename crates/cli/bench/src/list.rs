@@ -5,22 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use futures::FutureExt as _;
 use http_body_util::BodyExt as _;
 use tokio::time::Instant;
 
 use super::create_pods::creates;
 use super::load;
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::{Results, latency_stats};
 
 /// `--count` is the number of pods in the list.
-pub const BENCH: Bench = Bench {
-    name: "list",
-    default_count: 100_000,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench = Bench::new("list", 100_000, |load| Box::pin(run_bench(load)));
 
 /// Number of consecutive lists.
 const LISTS: usize = 5;

@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::operations::{RequestFn, run_closed_loop, workers};
-use super::params::{BenchFuture, BenchParams};
+use super::params::BenchParams;
 use super::report::Results;
 
 /// How long to wait for the namespace of a previous run to terminate.
@@ -37,7 +37,7 @@ pub async fn run(load: &BenchParams, request: Arc<RequestFn>) -> Result<Results>
 
 /// Creates the objects that a benchmark needs, without measuring. Stops at the first failure.
 pub async fn fill(load: &BenchParams, range: Range<usize>, request: Arc<RequestFn>) -> Result<()> {
-    let next = Arc::new(AtomicUsize::new(range.start));
+    let next = AtomicUsize::new(range.start);
     let worker = |_| async {
         let mut connection = load.client.connect().await?;
         loop {
@@ -45,38 +45,22 @@ pub async fn fill(load: &BenchParams, range: Range<usize>, request: Arc<RequestF
             if idx >= range.end {
                 return anyhow::Ok(());
             }
-            let (method, path, body) = request(idx);
-            connection
-                .send(method, &path, body)
-                .await?
-                .check_created()?;
+            let (_, path, body) = request(idx);
+            connection.create(&path, body).await?;
         }
     };
-    try_join_all((0..FILL_CONNECTIONS).map(worker))
-        .await
-        .map(drop)
-}
-
-/// Creates the namespace, runs `measure`, and deletes the namespace.
-pub fn in_namespace(
-    load: &BenchParams,
-    measure: fn(&BenchParams) -> BenchFuture<'_>,
-) -> BenchFuture<'_> {
-    Box::pin(async move {
-        create_namespace(load).await?;
-        let results = measure(load).await;
-        delete_namespace(load).await?;
-        results
-    })
+    try_join_all((0..FILL_CONNECTIONS).map(worker)).await?;
+    Ok(())
 }
 
 /// Creates the namespace, or reuses that of a previous run. Waits if it is still terminating.
-async fn create_namespace(load: &BenchParams) -> Result<()> {
+pub async fn create_namespace(load: &BenchParams) -> Result<()> {
+    let name = &load.namespace;
     let body = json!({
         "apiVersion": "v1", "kind": "Namespace",
-        "metadata": { "name": load.namespace, "labels": { OWNER_LABEL: "" } },
+        "metadata": { "name": name, "labels": { OWNER_LABEL: "" } },
     });
-    let path = format!("/api/v1/namespaces/{}", load.namespace);
+    let path = format!("/api/v1/namespaces/{name}");
     let mut connection = load.client.connect().await?;
     let deadline = Instant::now() + NAMESPACE_TIMEOUT;
     loop {
@@ -90,8 +74,7 @@ async fn create_namespace(load: &BenchParams) -> Result<()> {
             let found = found.json()?;
             if found["metadata"]["labels"][OWNER_LABEL].is_null() {
                 bail!(
-                    "namespace {} was not created by a benchmark, and would be deleted by this one; choose another with --namespace",
-                    load.namespace
+                    "namespace {name} was not created by a benchmark, and would be deleted by this one; choose another with --namespace"
                 );
             }
             if found["status"]["phase"] != "Terminating" {
@@ -99,23 +82,17 @@ async fn create_namespace(load: &BenchParams) -> Result<()> {
             }
         }
         if Instant::now() > deadline {
-            bail!(
-                "namespace {} is stuck terminating; choose another with --namespace",
-                load.namespace
-            );
+            bail!("namespace {name} is stuck terminating; choose another with --namespace");
         }
         sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn delete_namespace(load: &BenchParams) -> Result<()> {
+pub async fn delete_namespace(load: &BenchParams) -> Result<()> {
     let path = format!("/api/v1/namespaces/{}", load.namespace);
-    load.client
-        .connect()
-        .await?
-        .send("DELETE", &path, Bytes::new())
-        .await?
-        .check()
+    let mut connection = load.client.connect().await?;
+    let response = connection.send("DELETE", &path, Bytes::new()).await?;
+    response.check()
 }
 
 pub fn json_bytes(value: &serde_json::Value) -> Bytes {

@@ -5,22 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use futures::FutureExt as _;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use super::load::{self, json_bytes};
 use super::operations::RequestFn;
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::Results;
 
 /// `--count` is the number of pods.
-pub const BENCH: Bench = Bench {
-    name: "memory",
-    default_count: 100_000,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench = Bench::new("memory", 100_000, |load| Box::pin(run_bench(load)));
 
 /// The target size of a pod in the server's response.
 const POD_BYTES: usize = 2500;
@@ -45,10 +39,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let results = meter.finish(n_pods);
     let stored = load.client.get(&format!("{path}/bench-0")).await?;
     let pod_bytes = stored.body.len() as f64;
-    Ok(results.with(
-        "pods",
-        vec![("count", n_pods as f64), ("podBytes", pod_bytes)],
-    ))
+    let row = vec![("count", n_pods as f64), ("podBytes", pod_bytes)];
+    Ok(results.with("pods", row))
 }
 
 /// The annotation length that pads a pod to `POD_BYTES`.

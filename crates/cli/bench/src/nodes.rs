@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use anyhow::Result;
 use kontiki_client::api::ApiClient;
 use kontiki_client::https::Client;
+use kontiki_client::json::{text, true_condition};
 use serde_json::Value;
 
 use super::report::Row;
@@ -46,33 +47,17 @@ pub async fn sample(client: &Client) -> Result<Nodes> {
     Ok(nodes)
 }
 
-fn text(value: &Value) -> Option<String> {
-    value.as_str().map(str::to_owned)
-}
-
 impl Nodes {
     fn record_node(&mut self, node: &Value) {
-        let mut conditions = node["status"]["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let ready = conditions.find(|it| it["type"] == "Ready" && it["status"] == "True");
-        let ready_since = ready.map(|it| text(&it["lastTransitionTime"]).unwrap_or_default());
-        let name = text(&node["metadata"]["name"]).unwrap_or_default();
-        let renewed = None;
-        self.0.insert(
-            name,
-            Node {
-                ready_since,
-                renewed,
-            },
-        );
+        let ready = true_condition(node, "Ready");
+        let name = text(&node["metadata"]["name"]).to_owned();
+        let entry = self.0.entry(name).or_default();
+        entry.ready_since = ready.map(|it| text(&it["lastTransitionTime"]).to_owned());
     }
 
     fn record_lease(&mut self, lease: &Value) {
-        let name = lease["metadata"]["name"].as_str().unwrap_or_default();
-        if let Some(node) = self.0.get_mut(name) {
-            node.renewed = text(&lease["spec"]["renewTime"]);
+        if let Some(node) = self.0.get_mut(text(&lease["metadata"]["name"])) {
+            node.renewed = lease["spec"]["renewTime"].as_str().map(str::to_owned);
         }
     }
 
@@ -85,12 +70,9 @@ impl Nodes {
         let is_silent = |(name, earlier): &(&String, &Node)| {
             earlier.renewed.is_some() && now(name).is_some_and(|now| now.renewed == earlier.renewed)
         };
+        let ready = self.0.values().filter(|it| it.ready_since.is_some());
         Health {
-            n_ready: self
-                .0
-                .values()
-                .filter(|it| it.ready_since.is_some())
-                .count(),
+            n_ready: ready.count(),
             n_lapsed: before.0.iter().filter(is_lapsed).count(),
             n_silent: before.0.iter().filter(is_silent).count(),
         }

@@ -8,7 +8,6 @@ use std::ops::Range;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use futures::FutureExt as _;
 use kontiki_client::https::{Client, Http2Connection};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
@@ -21,14 +20,10 @@ use super::params::{Bench, BenchParams};
 use super::report::Results;
 
 /// `--count` is the duration of the overload in seconds.
-pub const BENCH: Bench = Bench {
-    name: "overload",
-    // Three heartbeats of each node.
-    default_count: 30,
-    // Together they have more streams than flow control has seats and queue slots.
-    default_connections: 200,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench =
+    // 30 seconds are three heartbeats of each node. Together, the connections have more streams than flow control has seats and
+    // queue slots.
+    Bench::new("overload", 30, |load| Box::pin(run_bench(load))).with_connections(200);
 
 /// Writes in the capacity phase, per second of overload.
 const CAPACITY_WRITES: usize = 700;
@@ -111,10 +106,7 @@ async fn account(load: &BenchParams) -> Result<Client> {
         "subjects": [{ "kind": "ServiceAccount", "name": ACCOUNT, "namespace": load.namespace }],
     });
     for (path, object) in [(&accounts, account), (&bindings, binding)] {
-        connection
-            .send("POST", path, json_bytes(&object))
-            .await?
-            .check_created()?;
+        connection.create(path, json_bytes(&object)).await?;
     }
     let path = format!("{accounts}/{ACCOUNT}/token");
     let token_request = connection.send("POST", &path, json_bytes(&json!({ "spec": {} })));

@@ -4,6 +4,7 @@ use anyhow::Result;
 use futures::future::BoxFuture;
 use kontiki_client::https::Client;
 
+use crate::load::{create_namespace, delete_namespace};
 use crate::report::Results;
 use crate::usage::Processes;
 
@@ -18,7 +19,45 @@ pub struct Bench {
     pub default_count: usize,
     /// The default of `--connections`.
     pub default_connections: usize,
-    pub run: fn(&BenchParams) -> BenchFuture<'_>,
+    /// Whether it runs in a temporary namespace.
+    has_namespace: bool,
+    measure: fn(&BenchParams) -> BenchFuture<'_>,
+}
+
+impl Bench {
+    pub(crate) const fn new(
+        name: &'static str,
+        default_count: usize,
+        measure: fn(&BenchParams) -> BenchFuture<'_>,
+    ) -> Self {
+        Self {
+            name,
+            default_count,
+            default_connections: CONNECTIONS,
+            has_namespace: true,
+            measure,
+        }
+    }
+
+    pub(crate) const fn with_connections(mut self, default_connections: usize) -> Self {
+        self.default_connections = default_connections;
+        self
+    }
+
+    pub(crate) const fn without_namespace(mut self) -> Self {
+        self.has_namespace = false;
+        self
+    }
+
+    pub async fn run(&self, load: &BenchParams) -> Result<Results> {
+        if !self.has_namespace {
+            return (self.measure)(load).await;
+        }
+        create_namespace(load).await?;
+        let results = (self.measure)(load).await;
+        delete_namespace(load).await?;
+        results
+    }
 }
 
 /// A benchmark that needs no cluster.
@@ -31,7 +70,7 @@ pub struct InProcess {
 }
 
 /// Enough connections to saturate a server.
-pub(crate) const CONNECTIONS: usize = 64;
+const CONNECTIONS: usize = 64;
 
 /// The parameters of a benchmark run.
 pub struct BenchParams {
@@ -53,4 +92,3 @@ impl BenchParams {
         format!("/api/v1/namespaces/{}/{resource}", self.namespace)
     }
 }
-

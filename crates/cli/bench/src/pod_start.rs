@@ -2,11 +2,11 @@
 //! start the same two containers. The image must be present. `--connections` is the number of concurrent starts.
 
 use std::collections::BTreeMap;
+use std::iter::zip;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use futures::FutureExt as _;
 use futures::future::try_join_all;
 use kontiki_client::https::Lines;
 use kontiki_local::docker;
@@ -20,12 +20,8 @@ use super::load::{self, json_bytes};
 use super::params::{Bench, BenchParams};
 use super::report::{Results, Row, latency_stats};
 
-pub const BENCH: Bench = Bench {
-    name: "pod-start",
-    default_count: 50,
-    default_connections: 1,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench =
+    Bench::new("pod-start", 50, |load| Box::pin(run_bench(load))).with_connections(1);
 
 /// Start latencies, of pods or of plain containers.
 #[derive(Debug, Default)]
@@ -40,9 +36,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let pods = pods(load).await?.row();
     let results = meter.finish(load.count);
     let engine = engine(load).await?.row();
-    let ratios = pods
-        .iter()
-        .zip(&engine)
+    let ratios = zip(&pods, &engine)
         .map(|((key, pods), (_, engine))| (*key, pods / engine.max(1e-9)))
         .collect();
     Ok(results
@@ -80,42 +74,29 @@ async fn pods(load: &BenchParams) -> Result<StartTimes> {
             .map(|idx| format!("start-{round}-{idx}"))
             .collect();
         let started = Instant::now();
-        let creates = connections
-            .iter_mut()
-            .zip(&names)
-            .map(|(connection, name)| {
-                let (path, sent_at) = (&path, Instant::now());
-                async move {
-                    connection
-                        .send("POST", path, json_bytes(&pod(name)))
-                        .await?
-                        .check()?;
-                    anyhow::Ok((name.clone(), sent_at))
-                }
-            });
-        let creating = try_join_all(creates);
+        let creates = zip(&mut connections, &names).map(|(connection, name)| {
+            let (path, sent_at) = (&path, Instant::now());
+            async move {
+                let body = json_bytes(&pod(name));
+                connection.send("POST", path, body).await?.check()?;
+                anyhow::Ok((name.clone(), sent_at))
+            }
+        });
         let is_running = |event: &Value| event["object"]["status"]["phase"] == "Running";
-        let (sent_at, seen) = tokio::try_join!(
-            creating,
-            wait_for_events(&mut events, names.len(), is_running)
-        )?;
+        let running = wait_for_events(&mut events, names.len(), is_running);
+        let (sent_at, seen) = tokio::try_join!(try_join_all(creates), running)?;
         times.all += started.elapsed();
         let elapsed = sent_at
             .iter()
             .filter_map(|(name, sent_at)| Some(*seen.get(name)? - *sent_at));
         times.each.extend(elapsed);
-        let deletes = connections
-            .iter_mut()
-            .zip(&names)
-            .map(|(connection, name)| {
-                let path = format!("{path}/{name}?gracePeriodSeconds=0");
-                async move {
-                    connection
-                        .send("DELETE", &path, Bytes::new())
-                        .await?
-                        .check()
-                }
-            });
+        let deletes = zip(&mut connections, &names).map(|(connection, name)| {
+            let path = format!("{path}/{name}?gracePeriodSeconds=0");
+            async move {
+                let response = connection.send("DELETE", &path, Bytes::new()).await?;
+                response.check()
+            }
+        });
         let is_gone = |event: &Value| event["type"] == "DELETED";
         let gone = wait_for_events(&mut events, names.len(), is_gone);
         tokio::try_join!(try_join_all(deletes), gone)?;

@@ -3,20 +3,20 @@
 
 use std::sync::Arc;
 
-use futures::FutureExt as _;
+use anyhow::Result;
 use serde_json::json;
 
-use super::load;
-use super::load::json_bytes;
+use super::load::{self, json_bytes};
 use super::operations::RequestFn;
 use super::params::{Bench, BenchParams};
+use super::report::Results;
 
-pub const BENCH: Bench = Bench {
-    name: "raft",
-    default_count: 2000,
-    default_connections: 1,
-    run: |load| load::in_namespace(load, |load| load::run(load, small_writes(load)).boxed()),
-};
+pub const BENCH: Bench =
+    Bench::new("raft", 2000, |load| Box::pin(run_bench(load))).with_connections(1);
+
+async fn run_bench(load: &BenchParams) -> Result<Results> {
+    load::run(load, small_writes(load)).await
+}
 
 /// Requests that create empty ConfigMaps.
 pub fn small_writes(load: &BenchParams) -> Arc<RequestFn> {

@@ -158,16 +158,11 @@ fn title(key: &str) -> String {
     title
 }
 
-fn cell([min, median, max]: Spread) -> String {
-    if min.total_cmp(&max).is_eq() {
-        format_number(median)
-    } else {
-        format!(
-            "{} ({} to {})",
-            format_number(median),
-            format_number(min),
-            format_number(max)
-        )
+fn cell(spread @ [min, _, max]: Spread) -> String {
+    let is_constant = min.total_cmp(&max).is_eq();
+    match spread.map(format_number) {
+        [_, median, _] if is_constant => median,
+        [min, median, max] => format!("{median} ({min} to {max})"),
     }
 }
 

@@ -5,22 +5,16 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bytes::Bytes;
-use futures::FutureExt as _;
 use kontiki_client::https::Connection;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::load::{self, json_bytes};
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::Results;
 
 /// `--count` is the number of replicas. Each is created twice.
-pub const BENCH: Bench = Bench {
-    name: "rollout",
-    default_count: 1000,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench = Bench::new("rollout", 1000, |load| Box::pin(run_bench(load)));
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The benchmark fails if the status does not change for this long.
@@ -39,10 +33,8 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let changed =
         json!({ "spec": { "template": { "metadata": { "labels": { "version": "2" } } } } });
     let started = Instant::now();
-    let sent = connection
-        .send("PATCH", &path, json_bytes(&changed))
-        .await?;
-    sent.check()?;
+    let sent = connection.send("PATCH", &path, json_bytes(&changed));
+    sent.await?.check()?;
     wait_until_available(&mut connection, &path, load.count).await?;
     let update = started.elapsed();
     let row = |elapsed: Duration| {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use futures::FutureExt as _;
 use kontiki_client::https::Lines;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -15,16 +14,11 @@ use tokio::time::{Instant, timeout};
 use super::create_pods::{INDEX_PLACEHOLDER, numbered};
 use super::load;
 use super::operations::{run_closed_loop, workers};
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::{Results, Row, latency_stats};
 use super::rollout::pod_spec;
 
-pub const BENCH: Bench = Bench {
-    name: "running",
-    default_count: 10_000,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench = Bench::new("running", 10_000, |load| Box::pin(run_bench(load)));
 
 /// The benchmark stops waiting for pods after this long without an event.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -126,13 +120,9 @@ impl PodTimes {
     }
 
     fn note(&mut self, line: &[u8], now: Instant) -> Result<()> {
-        let context = || {
-            format!(
-                "the watch event contains no pod: {}",
-                String::from_utf8_lossy(line)
-            )
-        };
-        let Event { object } = serde_json::from_slice(line).with_context(context)?;
+        let text = || String::from_utf8_lossy(line);
+        let Event { object } = serde_json::from_slice(line)
+            .with_context(|| format!("the watch event contains no pod: {}", text()))?;
         let number = object.metadata.name.strip_prefix("bench-");
         let Some(idx) = number.and_then(|number| number.parse::<usize>().ok()) else {
             return Ok(());
@@ -158,12 +148,8 @@ fn summarize(instants: &[(Instant, Instant)]) -> Row {
     let elapsed = first
         .zip(last)
         .map_or(0.0, |(first, last)| (last - first).as_secs_f64());
-    let mut row = latency_stats(
-        instants
-            .iter()
-            .map(|(due, reached)| *reached - *due)
-            .collect(),
-    );
+    let latencies = instants.iter().map(|(due, reached)| *reached - *due);
+    let mut row = latency_stats(latencies.collect());
     row.push(("perSecond", instants.len() as f64 / elapsed.max(1e-9)));
     row
 }

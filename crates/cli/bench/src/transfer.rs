@@ -6,26 +6,19 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use futures::FutureExt as _;
-use kontiki_client::grpc;
-use kontiki_client::grpc::Cluster;
+use kontiki_client::grpc::{self, Cluster};
 use kontiki_client::https::Client;
 use kontiki_proto::cluster::{GetStatusRequest, TransferLeadershipRequest};
 use tokio::time::{Instant, interval};
 
 use super::load;
 use super::operations::{run_closed_loop, workers};
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::raft::small_writes;
 use super::report::{Results, latency_stats};
 
 /// `--count` is the number of transfers.
-pub const BENCH: Bench = Bench {
-    name: "transfer",
-    default_count: 20,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench = Bench::new("transfer", 20, |load| Box::pin(run_bench(load)));
 
 /// Default writes per second, which measures gaps with a resolution of 5 ms.
 const RATE: u32 = 200;
@@ -35,8 +28,7 @@ const ROUND: Duration = Duration::from_secs(1);
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     let client_config = load.client.access();
     let mut cluster = grpc::cluster(client_config).await?;
-    let status = cluster.get_status(GetStatusRequest {}).await;
-    let status = status.map_err(grpc::status_error)?.into_inner();
+    let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
     let servers = status
         .members
         .iter()
@@ -73,11 +65,8 @@ async fn transfer_repeatedly(cluster: &mut Cluster, count: usize) -> Result<Vec<
         rounds.push(Instant::now());
         // Id 0 selects any voter that is up to date.
         let request = TransferLeadershipRequest { id: 0 };
-        cluster
-            .transfer_leadership(request)
-            .await
-            .map_err(grpc::status_error)
-            .context("failed to transfer leadership")?;
+        let response = grpc::call(cluster.transfer_leadership(request)).await;
+        response.context("failed to transfer leadership")?;
     }
     Ok(rounds)
 }

@@ -3,20 +3,14 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use futures::FutureExt as _;
 use serde_json::json;
 
 use super::create_pods::creates;
 use super::load::{self, json_bytes};
-use super::params::{Bench, BenchParams, CONNECTIONS};
+use super::params::{Bench, BenchParams};
 use super::report::Results;
 
-pub const BENCH: Bench = Bench {
-    name: "update-status",
-    default_count: 20_000,
-    default_connections: CONNECTIONS,
-    run: |load| load::in_namespace(load, |load| run_bench(load).boxed()),
-};
+pub const BENCH: Bench = Bench::new("update-status", 20_000, |load| Box::pin(run_bench(load)));
 
 /// More pods than connections, so that concurrent updates never conflict.
 const PODS: usize = 2000;

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use anyhow::Result;
 use follow::Latencies;
-use futures::FutureExt as _;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -21,12 +20,8 @@ use super::params::{Bench, BenchParams};
 use super::report::Results;
 
 /// `--count` is the number of events, `--connections` the number of watchers.
-pub const BENCH: Bench = Bench {
-    name: "watch",
-    default_count: 10_000,
-    default_connections: 5000,
-    run: |load| load::in_namespace(load, |load| run_both_phases(load).boxed()),
-};
+pub const BENCH: Bench =
+    Bench::new("watch", 10_000, |load| Box::pin(run_both_phases(load))).with_connections(5000);
 
 /// Default events per second in the first phase.
 const RATE: u32 = 1000;

@@ -1,7 +1,7 @@
 //! The REST client of the commands, on top of `kube-client`. It returns responses of any status, which callers check.
 
 use std::error::Error;
-use std::io;
+use std::io::{self, ErrorKind};
 
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
@@ -44,33 +44,23 @@ impl ApiClient {
     ) -> Result<Answer> {
         let mut request = https::request(&self.config, method, path.to_owned(), Body::from(body))?;
         for (name, value) in headers {
-            request
-                .headers_mut()
-                .insert(name, HeaderValue::from_static(value));
+            let value = HeaderValue::from_static(value);
+            request.headers_mut().insert(name, value);
         }
         let request = self.config.authorize(request).await?;
-        https::read_response(
-            self.inner
-                .send(request)
-                .await
-                .map_err(|error| self.explain(&error))?,
-        )
-        .await
+        let response = self.inner.send(request).await;
+        https::read_response(response.map_err(|error| self.explain(&error))?).await
     }
 
     /// Visits all objects of a collection, page by page.
     pub async fn list(&self, path: &str, mut visit: impl FnMut(&Value)) -> Result<()> {
         let mut token = String::new();
         loop {
-            let page = self
-                .get(&format!("{path}?limit={PAGE_SIZE}&continue={token}"))
-                .await?
-                .json()?;
-            page["items"]
-                .as_array()
-                .context("the response is not a list")?
-                .iter()
-                .for_each(&mut visit);
+            let query = format!("{path}?limit={PAGE_SIZE}&continue={token}");
+            let page = self.get(&query).await?.json()?;
+            let items = page["items"].as_array();
+            let items = items.context("the response is not a list")?;
+            items.iter().for_each(&mut visit);
             token = match page["metadata"]["continue"].as_str() {
                 Some(next) if !next.is_empty() => next.to_owned(),
                 _ => return Ok(()),
@@ -84,9 +74,8 @@ impl ApiClient {
         path: &str,
         content: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
     ) -> Result<Answer> {
-        https::Client::new(self.config.clone())?
-            .upload(path, content)
-            .await
+        let client = https::Client::new(self.config.clone())?;
+        client.upload(path, content).await
     }
 
     /// Reduces a transport error to its root cause, with a hint if the server could not be reached at all.
@@ -98,12 +87,7 @@ impl ApiClient {
         // This is how the errors of a TLS handshake are wrapped.
         let is_tls = causes()
             .filter_map(|cause| cause.downcast_ref::<io::Error>())
-            .any(|error| {
-                matches!(
-                    error.kind(),
-                    io::ErrorKind::Other | io::ErrorKind::InvalidData
-                )
-            });
+            .any(|error| matches!(error.kind(), ErrorKind::Other | ErrorKind::InvalidData));
         let root_cause = anyhow!("{}", causes().last().unwrap_or(error));
         if is_connect && !is_tls {
             root_cause.context(self.config.unreachable_hint())

@@ -67,9 +67,7 @@ impl Access {
     /// `host:port` of the server.
     pub fn endpoint(&self) -> &str {
         let address = self.server.trim_start_matches("https://");
-        address
-            .split_once('/')
-            .map_or(address, |(endpoint, _)| endpoint)
+        address.split('/').next().unwrap_or(address)
     }
 
     /// The path of the server's URL, which precedes that of every request. It is usually empty.
@@ -80,10 +78,8 @@ impl Access {
     /// The server's host name or IP address, without brackets.
     pub(crate) fn host(&self) -> &str {
         let endpoint = self.endpoint();
-        endpoint
-            .rsplit_once(':')
-            .map_or(endpoint, |(host, _)| host)
-            .trim_matches(['[', ']'])
+        let host = endpoint.rsplit_once(':').map_or(endpoint, |(host, _)| host);
+        host.trim_matches(['[', ']'])
     }
 
     /// The same settings for another `host:port`.

@@ -35,12 +35,9 @@ fn format_value(value: &Value) -> String {
         .as_str()
         .map_or_else(|| value.to_string(), str::to_owned);
     // Escape control characters, to keep the value on one line.
-    let one_line = |c: char| {
-        if c.is_control() {
-            c.escape_debug().to_string()
-        } else {
-            c.to_string()
-        }
+    let one_line = |c: char| match c {
+        c if c.is_control() => c.escape_debug().to_string(),
+        c => c.to_string(),
     };
     let text: String = text.chars().map(one_line).collect();
     match text.char_indices().nth(MAX_VALUE_CHARS) {

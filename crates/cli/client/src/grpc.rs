@@ -13,7 +13,7 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use crate::config::Access;
 use crate::transport;
@@ -35,9 +35,8 @@ pub async fn channel(config: &Access) -> Result<Channel> {
         let (tls, target) = (tls.clone(), target.clone());
         async move {
             let tcp = transport::connect_tcp(&target).await?;
-            transport::connect_tls(&target, tls, tcp)
-                .await
-                .map(TokioIo::new)
+            let stream = transport::connect_tls(&target, tls, tcp).await;
+            stream.map(TokioIo::new)
         }
     });
     // The scheme `http` keeps tonic from adding TLS on top of the connector's.
@@ -91,10 +90,8 @@ pub async fn connect<T>(
     config: &Access,
     with_origin: fn(AuthorizedChannel, Uri) -> T,
 ) -> Result<T> {
-    Ok(with_origin(
-        authorize(channel(config).await?, config)?,
-        config.server.parse()?,
-    ))
+    let channel = authorize(channel(config).await?, config)?;
+    Ok(with_origin(channel, config.server.parse()?))
 }
 
 pub async fn cluster(config: &Access) -> Result<Cluster> {
@@ -103,6 +100,11 @@ pub async fn cluster(config: &Access) -> Result<Cluster> {
 
 pub async fn backups(config: &Access) -> Result<BackupServiceClient<AuthorizedChannel>> {
     connect(config, BackupServiceClient::with_origin).await
+}
+
+/// Awaits a call and returns its message, or the error of [`status_error`].
+pub async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
+    call.await.map(Response::into_inner).map_err(status_error)
 }
 
 /// Converts a failed call to an error that only consists of the server's message.

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use crate::diff::{Difference, between};
+use crate::json::{items, text};
 use crate::objects::{ObjectClient, Resource};
 use crate::secrets;
 
@@ -186,17 +187,22 @@ impl History {
         Self { versions, since }
     }
 
+    /// Panics if there is no version.
+    pub fn current_and_older(&self) -> (&Version, &[Version]) {
+        self.versions
+            .split_last()
+            .expect("the history is not empty")
+    }
+
     /// The version that was current at a revision.
     pub fn at(&self, revision: u64) -> Result<&Version> {
+        let since = self.since;
         self.versions
             .iter()
             .rev()
             .find(|version| version.revision <= revision)
             .with_context(|| {
-                format!(
-                    "no version is known at revision {revision}; the history starts at {}",
-                    self.since
-                )
+                format!("no version is known at revision {revision}; the history starts at {since}")
             })
     }
 }
@@ -204,12 +210,10 @@ impl History {
 impl Version {
     /// The author and the time of a version, according to its managed fields.
     pub fn author(&self) -> (String, String) {
-        let entries = self.object["metadata"]["managedFields"].as_array();
-        let entries = entries
-            .into_iter()
-            .flatten()
-            .filter(|it| it["subresource"] != "status");
-        let newest = entries.max_by_key(|it| it["time"].as_str().unwrap_or_default().to_owned());
+        let newest = items(&self.object["metadata"]["managedFields"])
+            .iter()
+            .filter(|it| it["subresource"] != "status")
+            .max_by_key(|it| text(&it["time"]));
         let text = |field: &str| {
             let value = newest.and_then(|it| it[field].as_str());
             value.unwrap_or("-").to_owned()
@@ -268,15 +272,13 @@ impl Version {
 }
 
 fn revision_of(object: &Value) -> u64 {
-    let text = object["metadata"]["resourceVersion"].as_str();
-    text.and_then(|text| text.parse().ok()).unwrap_or(0)
+    let revision = text(&object["metadata"]["resourceVersion"]);
+    revision.parse().unwrap_or(0)
 }
 
 fn controller_annotations(object: &Value) -> Vec<String> {
-    object["metadata"]["managedFields"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    items(&object["metadata"]["managedFields"])
+        .iter()
         .filter(|entry| CONTROLLERS.iter().any(|name| entry["manager"] == *name))
         .filter_map(|entry| entry["fieldsV1"]["f:metadata"]["f:annotations"].as_object())
         .flat_map(|fields| fields.keys())

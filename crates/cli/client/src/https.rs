@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, TryStreamExt as _};
 use http::header::{HeaderName, HeaderValue};
 use http_body_util::{BodyExt as _, Full, StreamBody};
-use hyper::body::{Body, Frame};
+use hyper::body::{Body, Frame, Incoming};
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_base::limits::HANDSHAKE_TIMEOUT;
@@ -95,10 +95,8 @@ impl Client {
         let hint = || self.config.unreachable_hint();
         // A replica that is starting or paused accepts connections but does not respond.
         let connect = async {
-            let tcp = transport::connect_tcp(&self.config)
-                .await
-                .with_context(hint)?;
-            transport::connect_tls(&self.config, tls, tcp).await
+            let tcp = transport::connect_tcp(&self.config).await;
+            transport::connect_tls(&self.config, tls, tcp.with_context(hint)?).await
         };
         let connected = tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await;
         Ok(TokioIo::new(connected.with_context(hint)??))
@@ -132,10 +130,7 @@ impl Client {
         let mut request = request(&self.config, "POST", uri, body)?;
         let headers = request.headers_mut();
         headers.insert("host", self.config.endpoint().parse()?);
-        headers.insert(
-            "content-type",
-            HeaderValue::from_static("application/x-tar"),
-        );
+        headers.insert("content-type", "application/x-tar".parse()?);
         read_response(sender.send_request(request).await?).await
     }
 
@@ -151,6 +146,11 @@ impl Connection {
         self.send_with(method, path, &[], body).await
     }
 
+    /// POSTs an object. One that already exists counts as success.
+    pub async fn create(&mut self, path: &str, body: Bytes) -> Result<()> {
+        self.send("POST", path, body).await?.check_created()
+    }
+
     /// Like `send`, with headers that override the defaults.
     pub async fn send_with(
         &mut self,
@@ -164,12 +164,14 @@ impl Connection {
 
     /// Sends a GET, and streams the response line by line.
     pub async fn stream(&mut self, path: &str) -> Result<Lines> {
-        let response = self.request("GET", path, &[], Bytes::new()).await?;
-        Lines::new(path, response)
+        Ok(Lines {
+            body: self.body(path).await?,
+            buffer: BytesMut::new(),
+        })
     }
 
     /// Sends a GET, and streams the response body.
-    pub async fn body(&mut self, path: &str) -> Result<hyper::body::Incoming> {
+    pub async fn body(&mut self, path: &str) -> Result<Incoming> {
         let response = self.request("GET", path, &[], Bytes::new()).await?;
         success_body(path, response)
     }
@@ -180,7 +182,7 @@ impl Connection {
         path: &str,
         headers: &[(HeaderName, &'static str)],
         body: Bytes,
-    ) -> Result<http::Response<hyper::body::Incoming>> {
+    ) -> Result<http::Response<Incoming>> {
         let uri = format!("{}{path}", self.config.base_path());
         let mut request = request(&self.config, method, uri, Full::new(body))?;
         for (name, value) in headers {
@@ -201,7 +203,7 @@ impl Http2Connection {
     }
 
     /// Sends a GET, and streams the response body.
-    pub async fn body(&mut self, path: &str) -> Result<hyper::body::Incoming> {
+    pub async fn body(&mut self, path: &str) -> Result<Incoming> {
         success_body(path, self.request("GET", path, Bytes::new()).await?)
     }
 
@@ -210,12 +212,9 @@ impl Http2Connection {
         method: &str,
         path: &str,
         body: Bytes,
-    ) -> Result<http::Response<hyper::body::Incoming>> {
-        let url = format!(
-            "https://{}{}{path}",
-            self.config.endpoint(),
-            self.config.base_path()
-        );
+    ) -> Result<http::Response<Incoming>> {
+        let (endpoint, base_path) = (self.config.endpoint(), self.config.base_path());
+        let url = format!("https://{endpoint}{base_path}{path}");
         let request = request(&self.config, method, url, Full::new(body))?;
         self.sender.ready().await?;
         Ok(self.sender.send_request(request).await?)
@@ -257,33 +256,21 @@ pub(crate) fn request<B>(
     Ok(request)
 }
 
-fn success_body(
-    path: &str,
-    response: http::Response<hyper::body::Incoming>,
-) -> Result<hyper::body::Incoming> {
+fn success_body(path: &str, response: http::Response<Incoming>) -> Result<Incoming> {
+    let code = response.status().as_u16();
     if !response.status().is_success() {
-        bail!(
-            "GET {path} failed with status {}",
-            response.status().as_u16()
-        );
+        bail!("GET {path} failed with status {code}");
     }
     Ok(response.into_body())
 }
 
 /// The lines of a streamed response, such as a watch or a followed log.
 pub struct Lines {
-    body: hyper::body::Incoming,
+    body: Incoming,
     buffer: BytesMut,
 }
 
 impl Lines {
-    fn new(path: &str, response: http::Response<hyper::body::Incoming>) -> Result<Self> {
-        Ok(Self {
-            body: success_body(path, response)?,
-            buffer: BytesMut::new(),
-        })
-    }
-
     /// The next line without its newline; `None` at the end of the stream.
     pub async fn next_line(&mut self) -> Result<Option<Bytes>> {
         loop {
@@ -316,10 +303,9 @@ impl Answer {
 
     /// Like [`check`](Self::check) for a create, but an object that already exists counts as success.
     pub fn check_created(&self) -> Result<()> {
-        if self.code == 409 {
-            Ok(())
-        } else {
-            self.check()
+        match self.code {
+            409 => Ok(()),
+            _ => self.check(),
         }
     }
 

@@ -51,36 +51,24 @@ impl KubeconfigArgs {
         let listed: Vec<PathBuf> = std::env::split_paths(&variable)
             .filter(|path| !path.as_os_str().is_empty())
             .collect();
-        let existing: Vec<PathBuf> = listed
-            .iter()
-            .filter(|path| path.exists())
-            .cloned()
-            .collect();
+        let mut existing = listed.clone();
+        existing.retain(|path| path.exists());
         if !existing.is_empty() {
             return existing;
         }
         if let Some(first) = listed.into_iter().next() {
             return vec![first];
         }
-        let (own, kubectl) = (
-            files::default_data_dir().join("kubeconfig"),
-            files::default_kubectl_config(),
-        );
+        let own = files::default_data_dir().join("kubeconfig");
+        let kubectl = files::default_kubectl_config();
         // If our own file is merely inaccessible, falling back would silently select another cluster.
-        let is_missing = matches!(own.try_exists(), Ok(false));
-        vec![if is_missing && kubectl.exists() {
-            kubectl
-        } else {
-            own
-        }]
+        let falls_back = matches!(own.try_exists(), Ok(false)) && kubectl.exists();
+        vec![if falls_back { kubectl } else { own }]
     }
 
     /// These flags as command-line arguments.
     pub fn to_args(&self) -> Vec<String> {
-        let file = self
-            .kubeconfig
-            .as_ref()
-            .map(|path| path.display().to_string());
+        let file = self.kubeconfig.as_ref().map(|it| it.display().to_string());
         [("--kubeconfig", file), ("--context", self.context.clone())]
             .into_iter()
             .filter_map(|(flag, value)| Some([flag.to_owned(), value?]))
@@ -163,14 +151,16 @@ mod tests {
 
     use super::*;
 
+    pub(super) fn pair(cert_pem: &str) -> Pair {
+        let (cert_pem, key_pem) = (cert_pem.into(), "KEY\n".into());
+        Pair { cert_pem, key_pem }
+    }
+
     #[test]
     fn written_kubeconfig_can_be_read_and_renewed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig");
-        let pair = Pair {
-            cert_pem: "CERT\n".into(),
-            key_pem: "KEY\n".into(),
-        };
+        let pair = pair("CERT\n");
         write(&path, "https://127.0.0.1:6443", "CA\n", &pair).unwrap();
         let client_config = read(&path).unwrap();
         assert_eq!(client_config.endpoint(), "127.0.0.1:6443");
@@ -190,10 +180,7 @@ mod tests {
     fn rewrite_keeps_user_edits() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig");
-        let pair = Pair {
-            cert_pem: "CERT\n".into(),
-            key_pem: "KEY\n".into(),
-        };
+        let pair = pair("CERT\n");
         let write =
             |port| write(&path, &format!("https://127.0.0.1:{port}"), "CA\n", &pair).unwrap();
         write(1);
@@ -209,10 +196,8 @@ mod tests {
 
     #[test]
     fn missing_file_suggests_kontiki_up() {
-        let error = format!(
-            "{:#}",
-            read(Path::new("/nonexistent/kubeconfig")).unwrap_err()
-        );
+        let error = read(Path::new("/nonexistent/kubeconfig")).unwrap_err();
+        let error = format!("{error:#}");
         assert!(error.contains("kontiki up"), "{error}");
     }
 }

@@ -10,6 +10,7 @@ pub mod diff;
 pub mod grpc;
 pub mod history;
 pub mod https;
+pub mod json;
 pub mod kubeconfig;
 pub mod manifests;
 pub mod objects;

@@ -104,9 +104,7 @@ pub fn planned(object: &Value) -> Value {
         fields.remove("status");
     }
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-        SERVER_METADATA.iter().for_each(|field| {
-            metadata.remove(*field);
-        });
+        metadata.retain(|field, _| !SERVER_METADATA.contains(&field.as_str()));
     }
     object
 }

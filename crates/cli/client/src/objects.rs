@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::api::ApiClient;
 use crate::https::Answer;
+use crate::json::{items, text};
 use crate::kubeconfig::KubeconfigArgs;
 
 /// Requests aggregated discovery, which lists all resources in two responses.
@@ -43,10 +44,10 @@ pub struct Resource {
 impl Resource {
     /// The path of an object, or of the collection when `name` is empty.
     pub fn path(&self, namespace: &str, name: &str) -> String {
-        let root = if self.api_version.contains('/') {
-            "apis"
-        } else {
+        let root = if self.group().is_empty() {
             "api"
+        } else {
+            "apis"
         };
         let mut path = format!("/{root}/{}", self.api_version);
         if self.is_namespaced && !namespace.is_empty() {
@@ -78,7 +79,7 @@ impl ObjectClient {
     /// Connects and runs discovery.
     pub async fn connect(kubeconfig: &KubeconfigArgs) -> Result<Self> {
         let mut client = Self {
-            api: ApiClient::new(&kubeconfig.load_with_failover().await?)?,
+            api: kubeconfig.api_client().await?,
             resources: Vec::new(),
             namespace: kubeconfig.namespace()?,
             manager: MANAGER,
@@ -91,11 +92,9 @@ impl ObjectClient {
     pub async fn refresh_discovery(&mut self) -> Result<()> {
         self.resources.clear();
         for root in ["/api", "/apis"] {
-            let response = self
-                .api
-                .send_with("GET", root, &[(ACCEPT, DISCOVERY)], Bytes::new())
-                .await?;
-            self.resources.extend(discovered(&response.json()?));
+            let headers = [(ACCEPT, DISCOVERY)];
+            let response = self.api.send_with("GET", root, &headers, Bytes::new());
+            self.resources.extend(discovered(&response.await?.json()?));
         }
         Ok(())
     }
@@ -170,25 +169,21 @@ impl ObjectClient {
 
 /// The resources in an aggregated discovery document, in order of preference.
 fn discovered(document: &Value) -> Vec<Resource> {
-    let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut found = Vec::new();
     for group in items(&document["items"]) {
         for version in items(&group["versions"]) {
             let api_version = match (text(&group["metadata"]["name"]), text(&version["version"])) {
-                (group, version) if group.is_empty() => version,
+                ("", version) => version.to_owned(),
                 (group, version) => format!("{group}/{version}"),
             };
             for resource in items(&version["resources"]) {
-                let names = items(&resource["shortNames"])
-                    .iter()
-                    .map(text)
-                    .collect::<Vec<_>>();
+                let names = items(&resource["shortNames"]).iter();
+                let names = names.chain([&resource["singularResource"]]);
                 found.push(Resource {
                     api_version: api_version.clone(),
-                    kind: text(&resource["responseKind"]["kind"]),
-                    plural: text(&resource["resource"]),
-                    names: [names, vec![text(&resource["singularResource"])]].concat(),
+                    kind: text(&resource["responseKind"]["kind"]).to_owned(),
+                    plural: text(&resource["resource"]).to_owned(),
+                    names: names.map(|name| text(name).to_owned()).collect(),
                     is_namespaced: resource["scope"] == "Namespaced",
                 });
             }

@@ -4,6 +4,8 @@
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use serde_json::Value;
 
+use crate::json::{items, text, true_condition};
+
 /// Only the newest warnings are shown.
 const MAX_WARNINGS: usize = 3;
 /// Warnings that are omitted, because the states of containers or the table of nodes contain the same information.
@@ -20,15 +22,14 @@ pub fn describe(pod: &Value, events: &[Value]) -> Vec<String> {
         let reason = reason_and_message(status);
         lines.push(format!("the pod has failed{}", after_colon(&reason)));
     }
-    let finalizers = metadata["finalizers"].as_array().into_iter().flatten();
-    let finalizers: Vec<&str> = finalizers.filter_map(Value::as_str).collect();
+    let finalizers: Vec<&str> = items(&metadata["finalizers"]).iter().map(text).collect();
     if metadata["deletionTimestamp"].is_string() && !finalizers.is_empty() {
         let finalizers = finalizers.join(", ");
         lines.push(format!("deletion is blocked by finalizers: {finalizers}"));
     }
     if pod.phase() != PodPhase::Succeeded {
         for all in ["initContainerStatuses", "containerStatuses"] {
-            for container in status[all].as_array().into_iter().flatten() {
+            for container in items(&status[all]) {
                 lines.extend(describe_container(pod, container));
             }
         }
@@ -50,10 +51,8 @@ fn describe_container(pod: &Value, container: &Value) -> Vec<String> {
     let waiting = &state["waiting"];
     let is_starting = ["ContainerCreating", "PodInitializing"].contains(&text(&waiting["reason"]));
     if waiting.is_object() && !is_starting {
-        lines.push(format!(
-            "{name} is waiting{}",
-            after_colon(&reason_and_message(waiting))
-        ));
+        let reason = after_colon(&reason_and_message(waiting));
+        lines.push(format!("{name} is waiting{reason}"));
     }
     if state["running"].is_object() && container["ready"] == false {
         lines.push(format!("{name} {NOT_READY}"));
@@ -82,9 +81,7 @@ fn describe_container(pod: &Value, container: &Value) -> Vec<String> {
 
 /// Whether the pod's condition `Ready` is true.
 pub fn is_ready(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    let mut conditions = conditions.into_iter().flatten();
-    conditions.any(|it| it["type"] == "Ready" && it["status"] == "True")
+    true_condition(pod, "Ready").is_some()
 }
 
 fn is_relevant(event: &Value) -> bool {
@@ -109,10 +106,6 @@ fn after_colon(text: &str) -> String {
         "" => String::new(),
         text => format!(": {text}"),
     }
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -30,11 +30,8 @@ pub fn masked(object: &Value) -> Value {
         }
     }
     let annotations = object.pointer_mut("/metadata/annotations");
-    for (_, value) in annotations
-        .and_then(Value::as_object_mut)
-        .into_iter()
-        .flatten()
-    {
+    let annotations = annotations.and_then(Value::as_object_mut);
+    for (_, value) in annotations.into_iter().flatten() {
         if is_manifest(value) {
             *value = HIDDEN.into();
         }
@@ -46,12 +43,8 @@ pub fn masked(object: &Value) -> Value {
 pub fn mask_differences(differences: &mut [Difference]) {
     for difference in differences {
         let field = difference.path.split(['.', '[']).next().unwrap_or_default();
-        let holds_manifest = difference
-            .old
-            .iter()
-            .chain(&difference.new)
-            .any(is_manifest);
-        if holds_manifest || !PUBLIC_FIELDS.contains(&field) {
+        let mut values = difference.old.iter().chain(&difference.new);
+        if values.any(is_manifest) || !PUBLIC_FIELDS.contains(&field) {
             difference.old = difference.old.take().map(|_| "(before)".into());
             difference.new = difference.new.take().map(|_| "(after)".into());
         }

@@ -29,16 +29,12 @@ pub(crate) async fn connect_tcp(config: &Access) -> Result<TcpStream> {
     let mut connector = HttpConnector::new();
     connector.enforce_http(false);
     if proxy.scheme_str() != Some("http") {
-        return Ok(SocksV5::new(proxy.clone(), connector)
-            .oneshot(server)
-            .await?
-            .into_inner());
+        let socks = SocksV5::new(proxy.clone(), connector);
+        return Ok(socks.oneshot(server).await?.into_inner());
     }
     let mut tunnel = Tunnel::new(proxy.clone(), connector);
-    if let Some((user_info, _)) = proxy
-        .authority()
-        .and_then(|authority| authority.as_str().split_once('@'))
-    {
+    let authority = proxy.authority().map_or("", |it| it.as_str());
+    if let Some((user_info, _)) = authority.split_once('@') {
         let user_info: Vec<u8> = percent_decode_str(user_info).collect();
         tunnel = tunnel.with_auth(format!("Basic {}", STANDARD.encode(user_info)).parse()?);
     }
@@ -50,14 +46,9 @@ pub(crate) async fn connect_tls(
     tls: Arc<rustls::ClientConfig>,
     tcp: TcpStream,
 ) -> Result<TlsStream<BufReader<TcpStream>>> {
-    let name = config
-        .options
-        .tls_server_name
-        .as_deref()
-        .unwrap_or(config.host());
+    let name = config.options.tls_server_name.as_deref();
+    let name = ServerName::try_from(name.unwrap_or(config.host()).to_owned())?;
     tcp.set_nodelay(true)?;
     let tcp = BufReader::with_capacity(READ_BUFFER_BYTES, tcp);
-    Ok(TlsConnector::from(tls)
-        .connect(ServerName::try_from(name.to_owned())?, tcp)
-        .await?)
+    Ok(TlsConnector::from(tls).connect(name, tcp).await?)
 }

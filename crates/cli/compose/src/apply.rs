@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, bail};
+use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::objects::ObjectClient;
 use kontiki_io::output::Progress;
 use serde_json::Value;
@@ -34,49 +35,36 @@ pub async fn up(
     timeout: Duration,
 ) -> Result<()> {
     let mut progress = Progress::default();
+    let target = Target {
+        objects,
+        namespace,
+        timeout,
+    };
     for object in &project.shared {
-        apply(objects, object, namespace, timeout).await?;
+        target.apply(object).await?;
     }
     for service in &project.services {
         progress.begin(&service.name);
         for (other, condition) in &service.after {
             let other = project.services.iter().find(|it| it.name == *other);
             if let Some(other) = other {
-                wait(
-                    objects,
-                    &mut progress,
-                    other,
-                    *condition,
-                    namespace,
-                    timeout,
-                )
-                .await?;
+                target.wait(&mut progress, other, *condition).await?;
             }
         }
         for object in &service.objects {
-            apply(objects, object, namespace, timeout).await?;
+            target.apply(object).await?;
         }
         progress.end("applied");
     }
     if wait_for_all {
         for service in &project.services {
             progress.begin(&service.name);
-            let is_job = service.objects[0]["kind"] == "Job";
-            let condition = if is_job {
-                Condition::Completed
-            } else {
-                Condition::Healthy
+            let (condition, outcome) = match service.objects[0]["kind"].as_str() {
+                Some("Job") => (Condition::Completed, "completed"),
+                _ => (Condition::Healthy, "is ready"),
             };
-            wait(
-                objects,
-                &mut progress,
-                service,
-                condition,
-                namespace,
-                timeout,
-            )
-            .await?;
-            progress.end(if is_job { "completed" } else { "is ready" });
+            target.wait(&mut progress, service, condition).await?;
+            progress.end(outcome);
         }
     }
     for service in &project.services {
@@ -108,8 +96,8 @@ pub async fn down(
         let selector = format!("{PART_OF}={project},{MANAGED_BY}={MANAGER}");
         let path = format!("{path}?labelSelector={selector}");
         let list = objects.send("GET", &path, None).await?.json()?;
-        for item in list["items"].as_array().into_iter().flatten() {
-            let name = item["metadata"]["name"].as_str().unwrap_or_default();
+        for item in items(&list["items"]) {
+            let name = text(&item["metadata"]["name"]);
             let path = resource.path(namespace, name) + "?propagationPolicy=Background";
             let response = objects.send("DELETE", &path, None).await?;
             if response.code != 404 {
@@ -122,118 +110,104 @@ pub async fn down(
     Ok(n_deleted)
 }
 
-/// Applies an object, unless one with the same name exists that does not belong to the project.
-async fn apply(
-    objects: &ObjectClient,
-    object: &Value,
-    namespace: &str,
+/// Where a project is applied, and how long each step may take.
+#[derive(Clone, Copy)]
+struct Target<'a> {
+    objects: &'a ObjectClient,
+    namespace: &'a str,
     timeout: Duration,
-) -> Result<()> {
-    let path = objects.path_of(object, namespace)?;
-    if let Some(found) = objects.get(&path).await? {
-        if !is_in_same_project(&found, object) {
-            bail!(
-                "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
-            );
+}
+
+impl Target<'_> {
+    /// Applies an object, unless one with the same name exists that does not belong to the project.
+    async fn apply(self, object: &Value) -> Result<()> {
+        let (objects, namespace) = (self.objects, self.namespace);
+        let path = objects.path_of(object, namespace)?;
+        if let Some(found) = objects.get(&path).await? {
+            if !is_in_same_project(&found, object) {
+                bail!(
+                    "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
+                );
+            }
+            if object["kind"] == "Job" {
+                // A Job is recreated, because it has to run again and its template is immutable.
+                self.remove(&path).await?;
+            }
         }
-        if object["kind"] == "Job" {
-            // A Job is recreated, because it has to run again and its template is immutable.
-            remove(objects, &path, timeout).await?;
+        objects.apply(object, namespace).await.map(drop)
+    }
+
+    async fn remove(self, path: &str) -> Result<()> {
+        let (objects, timeout) = (self.objects, self.timeout);
+        let query = format!("{path}?propagationPolicy=Background");
+        let response = objects.send("DELETE", &query, None).await?;
+        if response.code == 404 {
+            return Ok(());
+        }
+        response.check()?;
+        let gone = async {
+            while objects.get(path).await?.is_some() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        match tokio::time::timeout(timeout, gone).await {
+            Ok(done) => done,
+            Err(_) => bail!("{path} was not deleted within {} s", timeout.as_secs()),
         }
     }
-    objects.apply(object, namespace).await.map(drop)
+
+    /// Waits until a service has reached the required state, and reports problems of its pods in the meantime.
+    async fn wait(
+        self,
+        progress: &mut Progress,
+        service: &Service,
+        condition: Condition,
+    ) -> Result<()> {
+        let (objects, namespace, timeout) = (self.objects, self.namespace, self.timeout);
+        let (name, workload) = (&service.name, &service.objects[0]);
+        let path = objects.path_of(workload, namespace)?;
+        let workload_name = text(&workload["metadata"]["name"]);
+        let mut problems = ReportedProblems::default();
+        let reached = async {
+            for n_polls in 1.. {
+                let Some(object) = objects.get(&path).await? else {
+                    bail!("{name} was deleted while waiting for it");
+                };
+                if object["kind"] == "Job" && true_condition(&object, "Failed").is_some() {
+                    bail!(
+                        "{name} has failed: see `kubectl logs -n {namespace} job/{workload_name}`"
+                    );
+                }
+                if has_reached(&object, condition) {
+                    break;
+                }
+                if n_polls % POLLS_PER_POD_CHECK == 0 {
+                    let new_problems = problems.new_problems(objects, workload, namespace).await;
+                    new_problems.iter().for_each(|line| progress.note(line));
+                }
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            Ok(())
+        };
+        match tokio::time::timeout(timeout, reached).await {
+            Ok(reached) => reached,
+            Err(_) => bail!(
+                "{name} is not {} after {} s: see `kubectl describe pods -n {namespace} -l app.kubernetes.io/name={workload_name}`",
+                match condition {
+                    Condition::Started => "running",
+                    Condition::Healthy => "ready",
+                    Condition::Completed => "complete",
+                },
+                timeout.as_secs()
+            ),
+        }
+    }
 }
 
 fn is_in_same_project(found: &Value, object: &Value) -> bool {
-    let label = |object: &Value, name: &str| object["metadata"]["labels"][name].clone();
-    [PART_OF, MANAGED_BY]
-        .into_iter()
-        .all(|name| label(found, name) == label(object, name))
-}
-
-async fn remove(objects: &ObjectClient, path: &str, timeout: Duration) -> Result<()> {
-    let response = objects
-        .send(
-            "DELETE",
-            &format!("{path}?propagationPolicy=Background"),
-            None,
-        )
-        .await?;
-    if response.code == 404 {
-        return Ok(());
-    }
-    response.check()?;
-    let gone = async {
-        while objects.get(path).await?.is_some() {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    };
-    match tokio::time::timeout(timeout, gone).await {
-        Ok(done) => done,
-        Err(_) => bail!("{path} was not deleted within {} s", timeout.as_secs()),
-    }
-}
-
-/// Waits until a service has reached the required state, and reports problems of its pods in the meantime.
-async fn wait(
-    objects: &ObjectClient,
-    progress: &mut Progress,
-    service: &Service,
-    condition: Condition,
-    namespace: &str,
-    timeout: Duration,
-) -> Result<()> {
-    let path = objects.path_of(&service.objects[0], namespace)?;
-    let name = &service.name;
-    let workload_name = service.objects[0]["metadata"]["name"].as_str();
-    let workload_name = workload_name.unwrap_or_default();
-    let mut problems = ReportedProblems::default();
-    let reached = async {
-        for n_polls in 1.. {
-            let Some(object) = objects.get(&path).await? else {
-                bail!("{name} was deleted while waiting for it");
-            };
-            if has_failed(&object) {
-                bail!("{name} has failed: see `kubectl logs -n {namespace} job/{workload_name}`");
-            }
-            if has_reached(&object, condition) {
-                break;
-            }
-            if n_polls % POLLS_PER_POD_CHECK == 0 {
-                let new_problems = problems
-                    .new_problems(objects, &service.objects[0], namespace)
-                    .await;
-                new_problems.iter().for_each(|line| progress.note(line));
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
-    };
-    match tokio::time::timeout(timeout, reached).await {
-        Ok(reached) => reached,
-        Err(_) => bail!(
-            "{name} is not {} after {} s: see `kubectl describe pods -n {namespace} -l app.kubernetes.io/name={workload_name}`",
-            match condition {
-                Condition::Started => "running",
-                Condition::Healthy => "ready",
-                Condition::Completed => "complete",
-            },
-            timeout.as_secs()
-        ),
-    }
-}
-
-fn has_condition(object: &Value, type_: &str) -> bool {
-    object["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|condition| condition["type"] == type_ && condition["status"] == "True")
-}
-
-fn has_failed(object: &Value) -> bool {
-    object["kind"] == "Job" && has_condition(object, "Failed")
+    let (found, labels) = (&found["metadata"]["labels"], &object["metadata"]["labels"]);
+    found[PART_OF] == labels[PART_OF] && found[MANAGED_BY] == labels[MANAGED_BY]
 }
 
 fn has_reached(object: &Value, condition: Condition) -> bool {
@@ -241,7 +215,7 @@ fn has_reached(object: &Value, condition: Condition) -> bool {
     let number = |field: &str| status[field].as_i64().unwrap_or(0);
     if object["kind"] == "Job" {
         return match condition {
-            Condition::Completed => has_condition(object, "Complete"),
+            Condition::Completed => true_condition(object, "Complete").is_some(),
             _ => number("active") + number("succeeded") > 0,
         };
     }
@@ -294,15 +268,15 @@ mod tests {
     #[test]
     fn project_owns_only_objects_with_both_labels() {
         let object = |labels: Value| json!({"metadata": {"name": "migrate", "labels": labels}});
-        let workload_name = object(json!({PART_OF: "shop", MANAGED_BY: MANAGER}));
-        assert!(is_in_same_project(&workload_name, &workload_name));
+        let own = object(json!({PART_OF: "shop", MANAGED_BY: MANAGER}));
+        assert!(is_in_same_project(&own, &own));
         for other in [
             json!({PART_OF: "shop"}),
             json!({PART_OF: "shop", MANAGED_BY: "Helm"}),
             json!({PART_OF: "blog", MANAGED_BY: MANAGER}),
             json!(null),
         ] {
-            assert!(!is_in_same_project(&object(other), &workload_name));
+            assert!(!is_in_same_project(&object(other), &own));
         }
     }
 }

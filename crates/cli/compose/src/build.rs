@@ -8,7 +8,6 @@ use std::process::Command;
 
 use anyhow::{Context, Result, bail};
 use futures::StreamExt as _;
-use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_local::images::{self, LocalImage};
 use serde_json::{Value, json};
@@ -37,15 +36,12 @@ pub fn take(
     image: &str,
 ) -> Result<Option<Build>> {
     let path_in_file = service.path("build");
-    let mut build = match service.take("build") {
+    let section = match service.take("build") {
         None => return Ok(None),
-        Some(Value::Object(fields)) => {
-            Mapping::new(&path_in_file, Value::Object(fields), service.warnings)?
-        }
-        Some(context) => {
-            Mapping::new(&path_in_file, json!({"context": context}), service.warnings)?
-        }
+        Some(section @ Value::Object(_)) => section,
+        Some(context) => json!({"context": context}),
     };
+    let mut build = Mapping::new(&path_in_file, section, service.warnings)?;
     let context = build.text("context")?.unwrap_or_else(|| ".".to_owned());
     let is_remote = context.contains("://") || context.starts_with("git@");
     let context = if is_remote {
@@ -107,7 +103,7 @@ pub async fn run(project: &mut Project, rebuild: bool, kubeconfig: &KubeconfigAr
         eprintln!("note: skipping the build, so nodes have to pull the images: {error:#}");
         return Ok(());
     }
-    let client = ApiClient::new(&kubeconfig.load_with_failover().await?)?;
+    let client = kubeconfig.api_client().await?;
     let nodes = images::node_names(&client).await?;
     let mut built = Vec::new();
     for build in project.services.iter().filter_map(|it| it.build.as_ref()) {

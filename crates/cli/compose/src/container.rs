@@ -51,33 +51,22 @@ pub fn take(
     variables: &BTreeMap<String, String>,
 ) -> Result<PodFields> {
     let (mut container, mut pod) = (Map::new(), Map::new());
-    set(
-        &mut container,
-        "command",
-        command_line(service, "entrypoint")?,
-    );
+    let entrypoint = command_line(service, "entrypoint")?;
+    set(&mut container, "command", entrypoint);
     set(&mut container, "args", command_line(service, "command")?);
     let env = environment(service, names, variables)?;
     set(&mut container, "env", env);
     set(&mut container, "workingDir", service.text("working_dir")?);
-    set_flags(
-        service,
-        &[("stdin_open", "stdin"), ("tty", "tty")],
-        &mut container,
-    )?;
+    let flags = [("stdin_open", "stdin"), ("tty", "tty")];
+    set_flags(service, &flags, &mut container)?;
     set(&mut container, "readinessProbe", readiness_probe(service)?);
-    set(
-        &mut container,
-        "securityContext",
-        container_security(service)?,
-    );
+    let security = container_security(service)?;
+    set(&mut container, "securityContext", security);
     set(&mut pod, "securityContext", pod_security(service)?);
     set_pod_fields(service, &mut pod)?;
     if service.has("networks") {
-        let note = format!(
-            "{} is ignored: all services of a project can reach each other",
-            service.path("networks")
-        );
+        let path = service.path("networks");
+        let note = format!("{path} is ignored: all services of a project can reach each other");
         service.warnings.push(note);
     }
     service.skip(&NO_OP_KEYS);
@@ -227,10 +216,7 @@ fn container_security(service: &mut Mapping<'_>) -> Result<Map<String, Value>> {
             "seccomp:unconfined" => {
                 fields.insert("seccompProfile".into(), json!({"type": "Unconfined"}));
             }
-            other => service.warnings.push(format!(
-                "{}: {other} is ignored",
-                service.path("security_opt")
-            )),
+            other => service.warn_ignored("security_opt", other),
         }
     }
     Ok(fields)
@@ -281,9 +267,7 @@ fn set_pod_fields(service: &mut Mapping<'_>, pod: &mut Map<String, Value>) -> Re
         match service.text(key)?.as_deref() {
             Some("host") => drop(pod.insert(field.into(), true.into())),
             None | Some("bridge" | "default" | "private") => {}
-            Some(other) => service
-                .warnings
-                .push(format!("{}: {other} is ignored", service.path(key))),
+            Some(other) => service.warn_ignored(key, other),
         }
     }
     set(pod, "hostAliases", host_aliases(service));
@@ -329,11 +313,7 @@ fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Map<
         let mut amounts = Map::new();
         set(&mut amounts, "cpu", cpu);
         let memory = memory.map(|memory| bytes(&memory)).transpose()?;
-        set(
-            &mut amounts,
-            "memory",
-            memory.map(|memory| memory.to_string()),
-        );
+        set(&mut amounts, "memory", memory.map(|it| it.to_string()));
         set(&mut fields, field, amounts);
     }
     resources.finish();

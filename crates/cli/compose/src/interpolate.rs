@@ -145,12 +145,8 @@ mod tests {
         ] {
             assert_eq!(replaced(text).unwrap(), expected, "{text}");
         }
-        assert!(
-            replaced("${NO:?give one}")
-                .unwrap_err()
-                .to_string()
-                .contains("give one")
-        );
+        let error = replaced("${NO:?give one}").unwrap_err();
+        assert!(error.to_string().contains("give one"));
         assert!(replaced("${A").is_err());
         assert_eq!(warnings.into_vec().len(), 1);
     }

@@ -85,10 +85,8 @@ fn read(path: &Path, variables: &BTreeMap<String, String>, warnings: &Warnings) 
         .map_err(files::yaml_error)
         .with_context(|| path.display().to_string())?;
     if !document.is_object() {
-        bail!(
-            "{} is not a Compose file: expected a mapping",
-            path.display()
-        );
+        let path = path.display();
+        bail!("{path} is not a Compose file: expected a mapping");
     }
     interpolate::file(&mut document, variables, warnings)
         .with_context(|| path.display().to_string())?;
@@ -132,11 +130,7 @@ fn included(document: &mut Value) -> Result<Vec<String>> {
         .and_then(|fields| fields.remove("include"));
     let mut paths = Vec::new();
     for entry in entries.iter().filter_map(Value::as_array).flatten() {
-        let explicit = if entry.is_object() {
-            &entry["path"]
-        } else {
-            entry
-        };
+        let explicit = entry.get("path").unwrap_or(entry);
         match explicit {
             Value::String(path) => paths.push(path.clone()),
             Value::Array(list) => {
@@ -179,10 +173,8 @@ fn extend(
     warnings: &Warnings,
 ) -> Result<()> {
     for _ in 0..MAX_EXTENDS {
-        let services = document["services"]
-            .as_object()
-            .cloned()
-            .unwrap_or_default();
+        let services = document["services"].as_object();
+        let services = services.cloned().unwrap_or_default();
         let extending = services
             .iter()
             .find(|(_, service)| !service["extends"].is_null());
@@ -198,7 +190,7 @@ fn extend(
             .as_str()
             .or(extends["service"].as_str())
             .unwrap_or(name);
-        let base = match extends["file"].as_str() {
+        let mut base = match extends["file"].as_str() {
             Some(file) => {
                 read(&folder.join(file), variables, warnings)?["services"][base_name].take()
             }
@@ -207,9 +199,8 @@ fn extend(
         if base.is_null() {
             bail!("services.{name}.extends: there is no service {base_name:?}");
         }
-        let mut merged = base;
-        merge(&mut merged, service, "");
-        document["services"][name] = merged;
+        merge(&mut base, service, "");
+        document["services"][name] = base;
     }
     bail!("services: `extends` is used too often, or forms a cycle")
 }

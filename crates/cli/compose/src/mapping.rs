@@ -37,19 +37,16 @@ impl<'a> Mapping<'a> {
         warnings: &'a Warnings,
     ) -> Result<Self> {
         let path_in_file = path_in_file.into();
-        match value {
-            Value::Object(fields) => Ok(Self {
-                path_in_file,
-                fields,
-                warnings,
-            }),
-            Value::Null => Ok(Self {
-                path_in_file,
-                fields: Map::new(),
-                warnings,
-            }),
+        let fields = match value {
+            Value::Object(fields) => fields,
+            Value::Null => Map::new(),
             other => bail!("{path_in_file}: expected a mapping, got {other}"),
-        }
+        };
+        Ok(Self {
+            path_in_file,
+            fields,
+            warnings,
+        })
     }
 
     /// Takes a key. `null` counts as absent.
@@ -101,11 +98,9 @@ impl<'a> Mapping<'a> {
         let pairs = match value {
             Some(Value::Object(fields)) => fields
                 .into_iter()
-                .map(|(name, value)| {
-                    Ok((
-                        name,
-                        (!value.is_null()).then(|| scalar(&value)).transpose()?,
-                    ))
+                .map(|(name, value)| match value {
+                    Value::Null => Ok((name, None)),
+                    value => Ok((name, Some(scalar(&value)?))),
                 })
                 .collect::<Result<Vec<_>>>(),
             Some(Value::Array(items)) => {
@@ -127,12 +122,8 @@ impl<'a> Mapping<'a> {
     pub fn entries(&mut self, key: &str) -> Result<Vec<(String, Mapping<'a>)>> {
         let nested = self.nested(key)?;
         let entry = |(name, value)| {
-            let keys = Mapping::new(
-                format!("{}.{name}", nested.path_in_file),
-                value,
-                self.warnings,
-            )?;
-            Ok((name, keys))
+            let path = format!("{}.{name}", nested.path_in_file);
+            Ok((name, Mapping::new(path, value, self.warnings)?))
         };
         nested.fields.into_iter().map(entry).collect()
     }
@@ -142,6 +133,12 @@ impl<'a> Mapping<'a> {
         for key in keys {
             self.fields.remove(*key);
         }
+    }
+
+    /// Reports a value of a key that a cluster cannot honour.
+    pub fn warn_ignored(&self, key: &str, value: &str) {
+        let path = self.path(key);
+        self.warnings.push(format!("{path}: {value} is ignored"));
     }
 
     /// Reports the keys that were not taken, except for extensions (`x-`).

@@ -21,17 +21,11 @@ pub struct Mounts {
 }
 
 impl Mounts {
-    fn add(&mut self, volume: &str, source: Value, mount: Value) {
-        let mut volume_spec = source;
-        volume_spec["name"] = volume.into();
-        if !self
-            .volumes
-            .iter()
-            .any(|existing| existing["name"] == volume)
-        {
-            self.volumes.push(volume_spec);
+    fn add(&mut self, volume: &str, mut source: Value, mut mount: Value) {
+        source["name"] = volume.into();
+        if self.volumes.iter().all(|it| it["name"] != volume) {
+            self.volumes.push(source);
         }
-        let mut mount = mount;
         mount["name"] = volume.into();
         self.mounts.push(mount);
     }
@@ -55,13 +49,10 @@ pub fn take(service: &mut Mapping<'_>, names: &ProjectContext) -> Result<Mounts>
     let path_in_file = service.path("volumes");
     for item in service.list("volumes") {
         let mount = match item {
-            Value::Object(_) => Mapping::new(&path_in_file, item, service.warnings)?,
-            item => Mapping::new(
-                &path_in_file,
-                to_long_syntax(&scalar(&item)?),
-                service.warnings,
-            )?,
+            Value::Object(_) => item,
+            item => to_long_syntax(&scalar(&item)?),
         };
+        let mount = Mapping::new(&path_in_file, mount, service.warnings)?;
         volume(mount, names, &mut mounts).with_context(|| path_in_file.clone())?;
     }
     for target in service.strings("tmpfs")? {
@@ -81,14 +72,9 @@ pub fn take(service: &mut Mapping<'_>, names: &ProjectContext) -> Result<Mounts>
                 Value::Object(_) => item,
                 item => json!({"source": item}),
             };
-            mount_config_or_secret(
-                Mapping::new(&path_in_file, grant, service.warnings)?,
-                names,
-                folder,
-                key,
-                &mut mounts,
-            )
-            .with_context(|| path_in_file.clone())?;
+            let grant = Mapping::new(&path_in_file, grant, service.warnings)?;
+            mount_config_or_secret(grant, names, folder, key, &mut mounts)
+                .with_context(|| path_in_file.clone())?;
         }
     }
     Ok(mounts)
@@ -144,11 +130,8 @@ fn volume(mut keys: Mapping<'_>, names: &ProjectContext, mounts: &mut Mounts) ->
                 keys.path_in_file,
                 path.display()
             ));
-            mounts.add(
-                &mounts.next("host"),
-                json!({"hostPath": {"path": path}}),
-                mount,
-            );
+            let source = json!({"hostPath": {"path": path}});
+            mounts.add(&mounts.next("host"), source, mount);
         }
         ("tmpfs", _) => {
             let mut options = keys.nested("tmpfs")?;

@@ -82,18 +82,15 @@ fn parse_short(
         Some((before, target)) => (Some(before), target),
         None => (None, text),
     };
-    let (host, published) =
-        match before.map(|before| before.rsplit_once(':').unwrap_or(("", before))) {
-            Some((host, published)) => (Some(host), published),
-            None => (None, ""),
-        };
+    let before = before.unwrap_or_default();
+    let (host, published) = before.rsplit_once(':').unwrap_or(("", before));
     let targets = range(target)?;
     let published = if published.is_empty() {
         targets.clone()
     } else {
         range(published)?
     };
-    let publishes = publishes && is_publishable(host, service, path_in_file);
+    let publishes = publishes && is_publishable(Some(host), service, path_in_file);
     zip_ranges(&targets, &published, &parse_protocol(protocol)?, publishes)
 }
 

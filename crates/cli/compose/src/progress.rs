@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::pod_problems;
 use serde_json::Value;
@@ -27,16 +28,12 @@ impl ReportedProblems {
     ) -> Vec<String> {
         let labels = &workload["metadata"]["labels"];
         let selector = ["app.kubernetes.io/name", PART_OF]
-            .map(|label| format!("{label}%3D{}", labels[label].as_str().unwrap_or_default()));
-        let path = format!(
-            "/api/v1/namespaces/{namespace}/pods?labelSelector={}",
-            selector.join(",")
-        );
+            .map(|label| format!("{label}%3D{}", text(&labels[label])))
+            .join(",");
+        let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}");
         let list = objects.get(&path).await.ok().flatten().unwrap_or_default();
-        list["items"]
-            .as_array()
-            .into_iter()
-            .flatten()
+        items(&list["items"])
+            .iter()
             .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
             .flat_map(|pod| pod_problems::describe(pod, &[]))
             .filter(|line| !line.ends_with(pod_problems::NOT_READY))
@@ -70,9 +67,10 @@ fn addresses(service: &Value) -> Vec<String> {
     } else {
         ip.to_owned()
     };
-    let ports = service["spec"]["ports"].as_array().into_iter().flatten();
-    ports
-        .map(|port| format!("{host}:{}", port["port"]))
+    let address = |port: &Value| format!("{host}:{}", port["port"]);
+    items(&service["spec"]["ports"])
+        .iter()
+        .map(address)
         .collect()
 }
 

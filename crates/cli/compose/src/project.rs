@@ -18,7 +18,7 @@ const DEFAULT_VOLUME_SIZE: &str = "1Gi";
 /// A converted project.
 #[derive(Debug)]
 pub struct Project {
-    /// Its name, which all its objects carry as `app.kubernetes.io/shared_object-object_name`.
+    /// Its name, which all its objects carry as `app.kubernetes.io/part-of`.
     pub name: String,
     /// Claims, ConfigMaps and Secrets.
     pub shared: Vec<Value>,
@@ -107,11 +107,10 @@ fn shared_object(
     if section == "volumes" {
         entry.skip(&["labels"]);
         entry.finish();
-        let size = size
-            .map(|size| bytes(&size))
-            .transpose()?
-            .map(|size| size.to_string());
-        let size = size.unwrap_or_else(|| DEFAULT_VOLUME_SIZE.to_owned());
+        let size = match size {
+            Some(size) => bytes(&size)?.to_string(),
+            None => DEFAULT_VOLUME_SIZE.to_owned(),
+        };
         return Ok(Some(
             json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata,
             "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}}),

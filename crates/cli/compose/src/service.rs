@@ -185,10 +185,8 @@ fn update(deploy: &mut Mapping<'_>, is_persistent: bool) -> Result<Option<Value>
     let mut config = deploy.nested("update_config")?;
     let parallelism = config.number("parallelism")?.unwrap_or(1);
     let order = config.text("order")?;
-    let wait = config
-        .text("monitor")?
-        .map(|text| seconds(&text))
-        .transpose()?;
+    let wait = config.text("monitor")?;
+    let wait = wait.map(|text| seconds(&text)).transpose()?;
     config.finish();
     let rolling = |surge: i64, missing: i64| {
         json!({"minReadySeconds": wait.unwrap_or(0), "strategy": {
@@ -221,10 +219,7 @@ fn placement(deploy: &mut Mapping<'_>) -> Result<Option<Value>> {
             (Some(key), Some((_, value))) => {
                 terms.push(json!({"key": key, "operator": operator, "values": [value]}));
             }
-            _ => placement.warnings.push(format!(
-                "{}: {constraint} is ignored",
-                placement.path("constraints")
-            )),
+            _ => placement.warn_ignored("constraints", &constraint),
         }
     }
     placement.finish();

@@ -346,16 +346,9 @@ impl ServerConfig {
                 "[join] cannot be combined with replica-id or initial-members: the cluster assigns the new replica's id"
             );
         }
-        if !self.initial_members.is_empty()
-            && !self
-                .initial_members
-                .iter()
-                .any(|member| member.id == self.replica_id)
-        {
-            bail!(
-                "initial-members does not include replica-id {}",
-                self.replica_id
-            );
+        let (id, members) = (self.replica_id, &self.initial_members);
+        if !members.is_empty() && members.iter().all(|member| member.id != id) {
+            bail!("initial-members does not include replica-id {id}");
         }
         Ok(self)
     }
@@ -410,13 +403,9 @@ impl ServerConfig {
         hosts.push(host_name());
         hosts.push(self.kubernetes_service_ip());
         let addresses = [Some(self.listen), self.shared_listen, self.pod_listen];
-        hosts.extend(
-            addresses
-                .into_iter()
-                .flatten()
-                .filter(|address| !address.ip().is_unspecified())
-                .map(|address| address.ip().to_string()),
-        );
+        let ips = addresses.into_iter().flatten().map(|address| address.ip());
+        let ips = ips.filter(|ip| !ip.is_unspecified());
+        hosts.extend(ips.map(|ip| ip.to_string()));
         if let Some((host, _)) = self.advertise.rsplit_once(':') {
             hosts.push(host.trim_matches(['[', ']']).to_owned());
         }

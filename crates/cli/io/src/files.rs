@@ -10,10 +10,7 @@ use anyhow::{Context, Result};
 /// Reads a text file, without the byte order mark that some editors put at its start.
 pub fn read(path: &Path) -> Result<String> {
     let text = read_verbatim(path)?;
-    Ok(match text.strip_prefix('\u{feff}') {
-        Some(rest) => rest.to_owned(),
-        None => text,
-    })
+    Ok(text.strip_prefix('\u{feff}').unwrap_or(&text).to_owned())
 }
 
 /// Reads a text file without stripping a byte order mark.
@@ -105,13 +102,7 @@ mod tests {
         write_private(&file, b"one").unwrap();
         write_private(&file, b"two").unwrap();
         assert_eq!(read(&file).unwrap(), "two");
-        assert_eq!(
-            fs::metadata(&file).unwrap().permissions().mode() & 0o777,
-            0o600
-        );
-        assert_eq!(
-            fs::metadata(&folder).unwrap().permissions().mode() & 0o777,
-            0o700
-        );
+        let mode = |path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
+        assert_eq!((mode(&file), mode(&folder)), (0o600, 0o700));
     }
 }

@@ -11,7 +11,7 @@ use std::collections::HashMap;
 use std::path::Path;
 
 use anyhow::{Context, Result, bail};
-use kontiki_client::grpc::status_error;
+use kontiki_client::grpc;
 use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
 use kontiki_io::files;
 use kontiki_pki::{Pair, SERVER_FILES, Subject, Token};
@@ -177,34 +177,23 @@ pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServ
         peer_endpoint: config.advertise_peer.clone(),
         api_endpoint: config.advertise.clone(),
     };
-    let response = client
-        .join_server(request)
-        .await
-        .map_err(status_error)
-        .with_context(|| format!("{} rejected this replica", join.endpoint))?
-        .into_inner();
+    let response = grpc::call(client.join_server(request)).await;
+    let response = response.with_context(|| format!("{} rejected this replica", join.endpoint))?;
     check_settings(&response.settings, config)?;
     save_keys(&config.data_dir.join("pki"), &response)?;
     Ok(response)
 }
 
 /// A replica with different networks would allocate addresses that the rest of the cluster does not route.
-fn check_settings(cluster_value: &HashMap<String, String>, config: &ServerConfig) -> Result<()> {
-    let differences: Vec<String> = config
-        .shared()
-        .iter()
-        .filter_map(|(name, own)| {
-            let cluster_value = cluster_value
-                .get(name)
-                .filter(|cluster_value| *cluster_value != own)?;
-            Some(format!("{name} {cluster_value} instead of {own}"))
-        })
-        .collect();
+fn check_settings(cluster: &HashMap<String, String>, config: &ServerConfig) -> Result<()> {
+    let difference = |(name, own): (String, String)| {
+        let required = cluster.get(&name).filter(|value| **value != own)?;
+        Some(format!("{name} {required} instead of {own}"))
+    };
+    let differences: Vec<String> = config.shared().into_iter().filter_map(difference).collect();
     if !differences.is_empty() {
-        bail!(
-            "this replica's settings must match the cluster's: {}",
-            differences.join(", ")
-        );
+        let differences = differences.join(", ");
+        bail!("this replica's settings must match the cluster's: {differences}");
     }
     Ok(())
 }
@@ -227,13 +216,11 @@ mod tests {
     #[test]
     fn mismatched_settings_error_names_the_clusters_values() {
         let config = ServerConfig::default();
-        let mut cluster_value: HashMap<_, _> = config.shared().into_iter().collect();
-        check_settings(&cluster_value, &config).unwrap();
+        let mut cluster: HashMap<_, _> = config.shared().into_iter().collect();
+        check_settings(&cluster, &config).unwrap();
         check_settings(&HashMap::new(), &config).unwrap();
-        cluster_value.insert("cluster-cidr".into(), "10.10.0.0/16".into());
-        let error = check_settings(&cluster_value, &config)
-            .unwrap_err()
-            .to_string();
+        cluster.insert("cluster-cidr".into(), "10.10.0.0/16".into());
+        let error = check_settings(&cluster, &config).unwrap_err().to_string();
         assert!(error.contains("cluster-cidr 10.10.0.0/16"), "{error}");
     }
 }

@@ -42,11 +42,8 @@ pub struct Rejoin {
 impl Rejoin {
     /// For a node; `None` if it is not configured to join.
     pub fn node(config: &AgentConfig, picker: Arc<ReplicaPicker>) -> Option<Self> {
-        Some(Self::new(
-            Machine::node(config),
-            config.join.clone()?,
-            picker,
-        ))
+        let machine = Machine::node(config);
+        Some(Self::new(machine, config.join.clone()?, picker))
     }
 
     /// For a gateway; `None` if it is not configured to join.
@@ -125,11 +122,8 @@ impl Rejoin {
             // Keep the key: by it, replicas recognize the node even while its Node object still looks alive.
             if matches!(self.machine, Machine::Node { .. }) && current.name == desired.name {
                 let key_pem = Some(credentials.pair.key_pem.as_str());
-                match self
-                    .machine
-                    .join(&cert_files.dir, &self.join, key_pem)
-                    .await
-                {
+                let joining = self.machine.join(&cert_files.dir, &self.join, key_pem);
+                match joining.await {
                     Err(error)
                         if is_new_token
                             && Rejection::code_of(&error) == Some(Code::PermissionDenied) => {}

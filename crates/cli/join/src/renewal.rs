@@ -72,13 +72,12 @@ impl CertificateFiles {
         apply: impl FnOnce(&Credentials) -> Result<()>,
     ) -> Result<(Credentials, Vec<String>)> {
         let mut credentials = self.load()?.context("there is no certificate to renew")?;
-        let request = |credentials: &Credentials, csr_pem| RenewCertificateRequest {
-            csr_pem,
-            ca_digest: kontiki_pki::bundle_digest(&credentials.ca_pem),
+        let renew = async |credentials: &Credentials, csr_pem| {
+            let ca_digest = kontiki_pki::bundle_digest(&credentials.ca_pem);
+            let request = RenewCertificateRequest { csr_pem, ca_digest };
+            signer.renew(credentials, request).await
         };
-        let response = signer
-            .renew(&credentials, request(&credentials, String::new()))
-            .await;
+        let response = renew(&credentials, String::new()).await;
         let mut response = response.map_err(|error| self.explain(&credentials, error))?;
         let has_new_bundle = response.ca_pem != credentials.ca_pem;
         if has_new_bundle {
@@ -93,18 +92,14 @@ impl CertificateFiles {
         let due = kontiki_pki::is_due(&credentials.pair.cert_pem, &credentials.ca_pem)?;
         if due {
             let csr_pem = kontiki_pki::request_for(&credentials.pair.key_pem)?;
-            response = signer
-                .renew(&credentials, request(&credentials, csr_pem))
-                .await?;
+            response = renew(&credentials, csr_pem).await?;
             let cert_pem = response.certificate_pem;
             self.save_renewed(&cert_pem)?;
             credentials.pair.cert_pem = cert_pem;
         }
         apply(&credentials)?;
         if has_new_bundle || due {
-            response = signer
-                .renew(&credentials, request(&credentials, String::new()))
-                .await?;
+            response = renew(&credentials, String::new()).await?;
         }
         Ok((credentials, response.server_endpoints))
     }
@@ -152,10 +147,7 @@ pub async fn request_renewal(
     channel: Channel,
     request: RenewCertificateRequest,
 ) -> Result<RenewCertificateResponse> {
-    let response = JoinServiceClient::new(channel)
-        .renew_certificate(request)
-        .await;
-    Ok(response.map_err(grpc::status_error)?.into_inner())
+    grpc::call(JoinServiceClient::new(channel).renew_certificate(request)).await
 }
 
 /// Converts a node's credentials to the agent's type.

@@ -90,6 +90,8 @@ enum Command {
 impl Cli {
     /// Runs the selected command to completion.
     pub fn run(self) -> Result<()> {
+        // One crypto provider for every TLS connection of the process.
+        let _ = rustls::crypto::ring::default_provider().install_default();
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
             Command::Down(args) => block_on(down::run(args)),
@@ -119,10 +121,5 @@ impl Cli {
 }
 
 fn block_on(work: impl Future<Output = Result<()>>) -> Result<()> {
-    // One crypto provider for every TLS connection of the process.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    tokio::runtime::Builder::new_multi_thread()
-        .enable_all()
-        .build()?
-        .block_on(work)
+    tokio::runtime::Runtime::new()?.block_on(work)
 }

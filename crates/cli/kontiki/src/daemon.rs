@@ -1,11 +1,12 @@
 //! What `server`, `agent` and `gateway` have in common: the flags for joining, and the setup of the process.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use kontiki_config::JoinConfig;
 use kontiki_local::process::DETACHED;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
 
 /// The flags for joining a cluster.
@@ -31,6 +32,11 @@ impl JoinArgs {
             token_file: self.token_file,
         })
     }
+}
+
+/// The config in the file of `--config`, or else the defaults.
+pub fn load_config<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result<T> {
+    path.map_or_else(|| Ok(T::default()), kontiki_config::load)
 }
 
 /// Prepares a long-running process. It detaches from the terminal if `kontiki up` started it, and raises the limit of open files,

@@ -64,11 +64,8 @@ pub fn server(config: &ServerConfig) -> Findings {
         }
     }
     if !config.advertise.is_empty() && config.advertise == config.advertise_peer {
-        findings.add(
-            "advertise-peer",
-            &config.advertise_peer,
-            "must differ from advertise",
-        );
+        let reason = "must differ from advertise";
+        findings.add("advertise-peer", &config.advertise_peer, reason);
     }
     findings.listen("listen", config.listen);
     findings.listen("peer-listen", config.peer_listen);
@@ -89,24 +86,17 @@ pub fn server(config: &ServerConfig) -> Findings {
 pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
     let mut findings = Findings::new(&config.data_dir, "pki/node.crt", &config.log);
     findings.replicas(&config.servers, config.join.as_ref());
-    for (key, address) in [
-        ("node-address", config.node_address.map(IpAddr::from)),
-        (
-            "node-ipv6-address",
-            config.node_ipv6_address.map(IpAddr::from),
-        ),
-    ] {
+    let ipv4 = config.node_address.map(IpAddr::from);
+    let ipv6 = config.node_ipv6_address.map(IpAddr::from);
+    for (key, address) in [("node-address", ipv4), ("node-ipv6-address", ipv6)] {
         if let Some(address) = address {
             findings.check(key, &address.to_string(), check_ip(address));
         }
     }
     if config.ingress_http_port != 0 && config.ingress_http_port == config.ingress_https_port {
         let value = config.ingress_https_port.to_string();
-        findings.add(
-            "ingress-https-port",
-            &value,
-            "must differ from ingress-http-port",
-        );
+        let reason = "must differ from ingress-http-port";
+        findings.add("ingress-https-port", &value, reason);
     }
     if is_cleanup || config.hollow > 0 {
         findings.data_dir = None;
@@ -162,15 +152,12 @@ impl Findings {
         if !self.is_legacy {
             self.ensure_valid()?;
         }
-        telemetry::start(
-            service,
-            &kontiki_config::host_name(),
-            &self.log_filter,
-            || kontiki_io::output::LogWriter,
-        )?;
-        let mut is_clean = true;
+        let (host, writer) = (kontiki_config::host_name(), || {
+            kontiki_io::output::LogWriter
+        });
+        telemetry::start(service, &host, &self.log_filter, writer)?;
+        let is_clean = self.problems.is_empty() && self.tolerated.is_empty();
         for problem in self.problems.iter().chain(&self.tolerated) {
-            is_clean = false;
             tracing::error!(
                 "{problem}; starting anyway, because the cluster may have run with this value before"
             );
@@ -288,17 +275,13 @@ fn overlaps(a: &IpNet, b: &IpNet) -> bool {
 }
 
 fn network_problem(network: &IpNet, own_addresses: &[IpAddr]) -> Option<String> {
-    if network.trunc() != *network {
-        return Some(format!(
-            "has host bits set; the network is {}",
-            network.trunc()
-        ));
+    let trunc = network.trunc();
+    if trunc != *network {
+        return Some(format!("has host bits set; the network is {trunc}"));
     }
     for (range, name) in RESERVED {
-        if overlaps(
-            network,
-            &range.parse().expect("reserved ranges are valid CIDRs"),
-        ) {
+        let reserved = range.parse().expect("reserved ranges are valid CIDRs");
+        if overlaps(network, &reserved) {
             return Some(format!("overlaps the {name} range {range}"));
         }
     }
@@ -358,16 +341,12 @@ mod tests {
     fn unusable_agent_and_gateway_settings_are_reported_by_key() {
         let config = toml::from_str("servers = ['a']\nnode-address = '0.0.0.0'").unwrap();
         let found = problems(agent(&config, false));
-        assert!(
-            found.contains("servers") && found.contains("node-address"),
-            "{found}"
-        );
+        assert!(found.contains("servers"), "{found}");
+        assert!(found.contains("node-address"), "{found}");
         let config = toml::from_str("servers = ['https://a:1']\nhosts = ['a b']").unwrap();
         let found = problems(gateway(&config));
-        assert!(
-            found.contains("servers") && found.contains("hosts"),
-            "{found}"
-        );
+        assert!(found.contains("servers"), "{found}");
+        assert!(found.contains("hosts"), "{found}");
     }
 
     #[test]

@@ -50,17 +50,13 @@ pub fn write(
     let server = format!("https://{}", loopback(settings.port));
     kubeconfig::write(&layout.kubeconfig(), &server, api.cert_pem(), &admin)?;
     if !layout.admin_token().exists() {
-        files::write_private(
-            &layout.admin_token(),
-            kontiki_pki::random_hex(16).as_bytes(),
-        )?;
+        let token = kontiki_pki::random_hex(16);
+        files::write_private(&layout.admin_token(), token.as_bytes())?;
     }
     let token = files::read(&layout.admin_token())?;
     let tokens = layout.pki().join("tokens.csv");
-    files::write_private(
-        &tokens,
-        format!("{token},admin,,system:masters\n").as_bytes(),
-    )?;
+    let line = format!("{token},admin,,system:masters\n");
+    files::write_private(&tokens, line.as_bytes())?;
     files::create_private_dir(&layout.configs())?;
     for idx in 1..=settings.servers {
         let config = ServerConfig {

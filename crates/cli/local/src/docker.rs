@@ -85,10 +85,8 @@ mod tests {
     #[tokio::test]
     async fn missing_engine_error_says_how_to_install_it() {
         let error = super::check("unix:///nonexistent.sock").await.unwrap_err();
-        assert!(
-            error.to_string().contains("apt-get install docker.io"),
-            "{error}"
-        );
+        let error = error.to_string();
+        assert!(error.contains("apt-get install docker.io"), "{error}");
         let error = super::check("tcp://127.0.0.1:1").await.unwrap_err();
         assert!(error.to_string().contains("is not supported"), "{error}");
     }

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, bail};
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt as _, stream};
 use kontiki_client::api::ApiClient;
+use kontiki_client::json::{items, text};
 use kontiki_runtime::docker::Docker;
 use kontiki_runtime::{Archive, Runtime as _};
 use serde_json::Value;
@@ -39,13 +40,8 @@ pub fn copy_to_nodes<'a>(
 
 pub async fn node_names(client: &ApiClient) -> Result<Vec<String>> {
     let list = client.get("/api/v1/nodes").await?.json()?;
-    let names: Vec<String> = list["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|node| node["metadata"]["name"].as_str())
-        .map(str::to_owned)
-        .collect();
+    let name = |node: &Value| text(&node["metadata"]["name"]).to_owned();
+    let names: Vec<String> = items(&list["items"]).iter().map(name).collect();
     if names.is_empty() {
         bail!("the cluster has no nodes");
     }
@@ -65,8 +61,7 @@ impl LocalImage {
         let neither =
             || format!("{reference} is neither a file nor an image of the local Docker Engine");
         let found = engine.image(reference).await.with_context(neither)?;
-        let found = found.with_context(neither)?;
-        let id = found.id;
+        let id = found.with_context(neither)?.id;
         Ok(Self { engine, id })
     }
 }
@@ -95,8 +90,7 @@ async fn send(
         bail!("{}", status["message"].as_str().unwrap_or(text.trim()));
     }
     let response = response.json()?;
-    let loaded = response["loaded"].as_array().into_iter().flatten();
-    let loaded: Vec<&str> = loaded.filter_map(Value::as_str).collect();
+    let loaded: Vec<&str> = items(&response["loaded"]).iter().map(text).collect();
     if loaded.is_empty() {
         bail!("the archive contains no image")
     } else {
@@ -106,21 +100,15 @@ async fn send(
 
 /// Whether a node's image list has this image id under this name.
 fn has_image(list: &Value, reference: &str, id: &str) -> bool {
-    let with_tag = if reference
-        .rsplit('/')
-        .next()
-        .unwrap_or(reference)
-        .contains(':')
-    {
-        reference.to_owned()
+    let last_segment = reference.rsplit('/').next().unwrap_or(reference);
+    let default_tag = if last_segment.contains(':') {
+        ""
     } else {
-        format!("{reference}:latest")
+        ":latest"
     };
-    let images = list["images"].as_array().into_iter().flatten();
-    images.filter(|image| image["id"] == id).any(|image| {
-        let mut tags = image["tags"].as_array().into_iter().flatten();
-        tags.any(|tag| *tag == *with_tag)
-    })
+    let tag = Value::from(format!("{reference}{default_tag}"));
+    let mut images = items(&list["images"]).iter();
+    images.any(|image| image["id"] == id && items(&image["tags"]).contains(&tag))
 }
 
 /// Streams a file.

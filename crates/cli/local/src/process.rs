@@ -52,13 +52,7 @@ impl Process {
             .into_iter()
             .flatten()
             .flatten()
-            .filter_map(|entry| {
-                entry
-                    .file_name()
-                    .to_str()?
-                    .strip_suffix(".pid")
-                    .map(ToOwned::to_owned)
-            })
+            .filter_map(|entry| Some(entry.file_name().to_str()?.strip_suffix(".pid")?.to_owned()))
             .collect();
         names.sort();
         names.iter().map(|name| Self::new(layout, name)).collect()
@@ -96,11 +90,8 @@ impl Process {
     /// The pid, if the process is running and the pid has not been reused by another program. An exiting process has no command
     /// line but may still hold its ports, so it counts as running until its last thread is gone.
     pub fn pid(&self) -> Option<Pid> {
-        let pid: i32 = fs::read_to_string(&self.pid_file)
-            .ok()?
-            .trim()
-            .parse()
-            .ok()?;
+        let pid = fs::read_to_string(&self.pid_file).ok()?;
+        let pid: i32 = pid.trim().parse().ok()?;
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let config = self.config.to_string_lossy();
         let command = String::from_utf8_lossy(&command);
@@ -158,12 +149,8 @@ impl Process {
         if self.pid().is_some() {
             return Ok(());
         }
-        bail!(
-            "{} exited: {} (full log: {})",
-            self.name,
-            self.last_line(),
-            self.log.display()
-        )
+        let (name, line, log) = (&self.name, self.last_line(), self.log.display());
+        bail!("{name} exited: {line} (full log: {log})")
     }
 
     fn last_line(&self) -> String {
@@ -182,20 +169,17 @@ impl Process {
 
     /// Sends SIGTERM, and SIGKILL if the process is still running after `STOP_TIMEOUT`.
     pub async fn stop(&self) -> Result<()> {
+        let name = &self.name;
         if let Some(pid) = self.pid() {
             if kill(pid, Signal::SIGTERM) == Err(Errno::EPERM) {
                 bail!(
-                    "{} (process {pid}) belongs to another user; run this as the user who started it",
-                    self.name
+                    "{name} (process {pid}) belongs to another user; run this as the user who started it"
                 );
             }
             if !self.wait_for_exit(STOP_TIMEOUT).await {
                 let _ = kill(pid, Signal::SIGKILL);
                 if !self.wait_for_exit(STOP_TIMEOUT).await {
-                    bail!(
-                        "{} (process {pid}) is still running after SIGKILL",
-                        self.name
-                    );
+                    bail!("{name} (process {pid}) is still running after SIGKILL");
                 }
             }
         }

@@ -221,10 +221,8 @@ mod tests {
         let routed = routed_networks(routes);
         assert_eq!(routed, [(0x0AF4_0100, 0xFFFF_FF00)]);
         let (pods, services) = choose_networks(&routed).unwrap();
-        assert_eq!(
-            (pods.as_str(), services.as_str()),
-            ("10.245.0.0/16", "10.97.0.0/16")
-        );
+        assert_eq!(pods, "10.245.0.0/16");
+        assert_eq!(services, "10.97.0.0/16");
         assert!(choose_networks(&[(0x0A00_0000, 0xFF00_0000)]).is_none());
     }
 

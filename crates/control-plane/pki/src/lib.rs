@@ -30,6 +30,7 @@ use rcgen::{
     DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
 };
 use time::OffsetDateTime;
+use x509_parser::extensions::GeneralName;
 
 pub use self::request::{Request, certificate_request, request_for, request_for_hosts};
 pub use self::sign::RevisionSigner;
@@ -157,7 +158,6 @@ impl Subject {
     /// Reads the subject of a client certificate in DER, in order to renew it.
     #[deprecated = "of_client=>from_client_cert later 5"]
     pub fn of_client(der: &[u8]) -> Result<Self> {
-        use x509_parser::extensions::GeneralName;
         let (_, cert) = x509_parser::parse_x509_certificate(der)
             .map_err(|error| anyhow::anyhow!("malformed certificate: {error}"))?;
         // The API server authenticates by the last common name.
@@ -171,16 +171,11 @@ impl Subject {
             .collect();
         let san = cert.subject_alternative_name()?;
         let listed = san.iter().flat_map(|san| san.value.general_names.iter());
-        let hosts = listed.filter_map(|name| match name {
-            GeneralName::DNSName(dns) => Some((*dns).to_owned()),
-            GeneralName::IPAddress(octets) => address(octets).map(|it| it.to_string()),
-            _ => None,
-        });
         Ok(Self {
             name: name.to_owned(),
             // Gateways are the only clients whose certificate is also valid for serving.
             server: groups.iter().any(|group| group == GATEWAYS),
-            hosts: hosts.collect(),
+            hosts: listed.filter_map(host_of).collect(),
             groups,
             client: true,
             ..Self::default()
@@ -247,14 +242,12 @@ impl Authority {
 
     /// Reads `NAME.crt` and `NAME.key`, or generates and saves them.
     pub fn load_or_generate(dir: &Path, name: &str, common_name: &str) -> Result<Self> {
-        match Pair::load(dir, name)? {
-            Some(pair) => Self::from_pair(pair),
-            None => {
-                let authority = Self::generate(common_name)?;
-                authority.pair.save(dir, name)?;
-                Ok(authority)
-            }
+        if let Some(pair) = Pair::load(dir, name)? {
+            return Self::from_pair(pair);
         }
+        let authority = Self::generate(common_name)?;
+        authority.pair.save(dir, name)?;
+        Ok(authority)
     }
 
     /// The authority's certificate in PEM, followed by other trusted ones during a rotation.
@@ -357,25 +350,21 @@ impl Authority {
 fn has_hosts(pair: &Pair, subject: &Subject) -> Result<bool> {
     let der = first_der(&pair.cert_pem)?;
     let (_, cert) = x509_parser::parse_x509_certificate(&der)?;
-    let names = cert
-        .subject_alternative_name()?
-        .map(|san| san.value.general_names.len())
-        .unwrap_or_default();
-    Ok(names == subject.hosts.len() && hosts_match(&cert, subject))
+    let Some(san) = cert.subject_alternative_name()? else {
+        return Ok(subject.hosts.is_empty());
+    };
+    let names = &san.value.general_names;
+    let is_required = |name| host_of(name).is_some_and(|host| subject.hosts.contains(&host));
+    Ok(names.len() == subject.hosts.len() && names.iter().all(is_required))
 }
 
-fn hosts_match(cert: &x509_parser::certificate::X509Certificate<'_>, subject: &Subject) -> bool {
-    use x509_parser::extensions::GeneralName;
-    let Ok(Some(san)) = cert.subject_alternative_name() else {
-        return subject.hosts.is_empty();
-    };
-    san.value.general_names.iter().all(|name| match name {
-        GeneralName::DNSName(dns) => subject.hosts.iter().any(|host| host == dns),
-        GeneralName::IPAddress(octets) => {
-            address(octets).is_some_and(|address| subject.hosts.contains(&address.to_string()))
-        }
-        _ => false,
-    })
+/// The host name or address in a subject alternative name.
+fn host_of(name: &GeneralName<'_>) -> Option<String> {
+    match name {
+        GeneralName::DNSName(dns) => Some((*dns).to_owned()),
+        GeneralName::IPAddress(octets) => address(octets).map(|it| it.to_string()),
+        _ => None,
+    }
 }
 
 fn address(octets: &[u8]) -> Option<IpAddr> {
@@ -439,29 +428,27 @@ fn authority_params(name: &str) -> CertificateParams {
 
 fn leaf_params(subject: &Subject) -> Result<CertificateParams> {
     let mut params = CertificateParams::default();
-    params.distinguished_name = DistinguishedName::new();
+    let mut name = DistinguishedName::new();
     for group in &subject.groups {
-        params
-            .distinguished_name
-            .push(DnType::OrganizationName, group.as_str());
+        name.push(DnType::OrganizationName, group.as_str());
     }
-    params
-        .distinguished_name
-        .push(DnType::CommonName, subject.name.as_str());
+    name.push(DnType::CommonName, subject.name.as_str());
+    params.distinguished_name = name;
     (params.not_before, params.not_after) = validity::leaf_period();
     let serial = revocation::serial_number(subject.revision, SystemRandom.bits());
     params.serial_number = Some(serial.into());
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    if subject.server {
-        params
-            .extended_key_usages
-            .push(ExtendedKeyUsagePurpose::ServerAuth);
-    }
-    if subject.client {
-        params
-            .extended_key_usages
-            .push(ExtendedKeyUsagePurpose::ClientAuth);
-    }
+    let usages = &mut params.extended_key_usages;
+    usages.extend(
+        subject
+            .server
+            .then_some(ExtendedKeyUsagePurpose::ServerAuth),
+    );
+    usages.extend(
+        subject
+            .client
+            .then_some(ExtendedKeyUsagePurpose::ClientAuth),
+    );
     params.use_authority_key_identifier_extension = true;
     for host in &subject.hosts {
         params.subject_alt_names.push(match host.parse::<IpAddr>() {
@@ -523,10 +510,8 @@ pub fn save_token_key(dir: &Path, pem: &str) -> Result<()> {
 }
 
 fn paths(dir: &Path, name: &str) -> (PathBuf, PathBuf) {
-    (
-        dir.join(format!("{name}.crt")),
-        dir.join(format!("{name}.key")),
-    )
+    let path = |extension| dir.join(format!("{name}.{extension}"));
+    (path("crt"), path("key"))
 }
 
 /// The text of the first certificate in a PEM file.

@@ -133,20 +133,12 @@ impl Rotation {
                     format!("{}{old}", &pem[old.len()..])
                 })?;
                 files.extend(self.next.clone());
-                Ok(Self {
-                    step: Step::Sign,
-                    files,
-                    next: BTreeMap::new(),
-                })
+                Ok(Self::without_next_keys(Step::Sign, files))
             }
             Step::Sign => {
                 let mut files = certs(|pem| first_pem(pem).to_owned())?;
                 files.remove(OLD_TOKEN_KEY);
-                Ok(Self {
-                    step: Step::Retire,
-                    files,
-                    next: BTreeMap::new(),
-                })
+                Ok(Self::without_next_keys(Step::Retire, files))
             }
             Step::Retire => Self::begin(files, replaces_token_key),
         }
@@ -166,11 +158,12 @@ impl Rotation {
             };
             files.insert(cert, Authority::from_pair(pair)?.redated()?.cert_pem);
         }
-        Ok(Self {
-            step: Step::Retire,
-            files,
-            next: BTreeMap::new(),
-        })
+        Ok(Self::without_next_keys(Step::Retire, files))
+    }
+
+    fn without_next_keys(step: Step, files: BTreeMap<String, String>) -> Self {
+        let next = BTreeMap::new();
+        Self { step, files, next }
     }
 }
 

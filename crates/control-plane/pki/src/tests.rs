@@ -9,28 +9,18 @@ use super::*;
 fn leaf_certificates_are_kept_until_a_host_or_the_authority_changes() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::load_or_generate(dir.path(), "api-ca", "kontiki").unwrap();
-    let hosts = ["10.0.0.1".to_owned()];
-    let first = authority
-        .ensure(dir.path(), "gateway", &Subject::gateway(&hosts))
-        .unwrap();
+    let ensure = |authority: &Authority, host: &str| {
+        let subject = Subject::gateway(&[host.to_owned()]);
+        authority.ensure(dir.path(), "gateway", &subject).unwrap()
+    };
+    let first = ensure(&authority, "10.0.0.1");
     let again = Authority::load_or_generate(dir.path(), "api-ca", "kontiki").unwrap();
     assert_eq!(again.digest().unwrap(), authority.digest().unwrap());
-    let second = again
-        .ensure(dir.path(), "gateway", &Subject::gateway(&hosts))
-        .unwrap();
-    assert_eq!(first, second);
-    let moved = ["10.0.0.2".to_owned()];
-    let third = again
-        .ensure(dir.path(), "gateway", &Subject::gateway(&moved))
-        .unwrap();
-    assert_ne!(second, third);
+    assert_eq!(ensure(&again, "10.0.0.1"), first);
+    let moved = ensure(&again, "10.0.0.2");
+    assert_ne!(moved, first);
     let foreign = Authority::generate("kontiki").unwrap();
-    assert_ne!(
-        foreign
-            .ensure(dir.path(), "gateway", &Subject::gateway(&moved))
-            .unwrap(),
-        third
-    );
+    assert_ne!(ensure(&foreign, "10.0.0.2"), moved);
 }
 
 #[test]
@@ -47,20 +37,12 @@ fn token_key_is_generated_once() {
 fn a_request_gets_the_subject_that_the_server_chose() {
     let authority = Authority::generate("kontiki").unwrap();
     let (_key, csr) = certificate_request().unwrap();
-    let pem = authority
-        .sign_request(&csr, &Subject::node("worker-1"))
-        .unwrap();
-    let der = first_der(&pem).unwrap();
+    let subject = Subject::node("worker-1");
+    let der = first_der(&authority.sign_request(&csr, &subject).unwrap()).unwrap();
     let (_, cert) = x509_parser::parse_x509_certificate(&der).unwrap();
-    assert_eq!(
-        cert.subject().to_string(),
-        "O=system:nodes, CN=system:node:worker-1"
-    );
-    assert!(
-        authority
-            .sign_request("garbage", &Subject::node("x"))
-            .is_err()
-    );
+    let expected = "O=system:nodes, CN=system:node:worker-1";
+    assert_eq!(cert.subject().to_string(), expected);
+    assert!(authority.sign_request("garbage", &subject).is_err());
 }
 
 #[test]
@@ -70,10 +52,8 @@ fn a_gateway_keeps_its_name_and_hosts_when_it_renews() {
     let subject = Subject::remote_gateway("east-1", hosts.to_vec());
     let pair = authority.issue(&subject).unwrap();
     let again = Subject::of_client(&first_der(&pair.cert_pem).unwrap()).unwrap();
-    assert_eq!(
-        (&again.name, &again.groups),
-        (&subject.name, &subject.groups)
-    );
+    assert_eq!(again.name, subject.name);
+    assert_eq!(again.groups, subject.groups);
     assert!(again.server && again.hosts == hosts);
     let ca_pem = authority.cert_pem();
     assert!(!is_due(&pair.cert_pem, ca_pem).unwrap());

@@ -31,11 +31,8 @@ impl Token {
     }
 
     pub fn parse(text: &str) -> Result<Self> {
-        let parts: Vec<&str> = text
-            .trim_start_matches('\u{feff}')
-            .trim()
-            .split('.')
-            .collect();
+        let text = text.trim_start_matches('\u{feff}').trim();
+        let parts: Vec<&str> = text.split('.').collect();
         let hex = |part: &str, length| {
             part.len() == length && part.bytes().all(|byte| byte.is_ascii_hexdigit())
         };
@@ -58,11 +55,8 @@ impl Token {
 
 impl std::fmt::Display for Token {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "{VERSION}.{}.{}.{}",
-            self.ca_digest, self.id, self.secret
-        )
+        let (digest, id, secret) = (&self.ca_digest, &self.id, &self.secret);
+        write!(f, "{VERSION}.{digest}.{id}.{secret}")
     }
 }
 

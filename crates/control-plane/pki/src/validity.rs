@@ -51,10 +51,8 @@ pub fn check_dates(cert_pem: &str) -> Result<()> {
     let der = first_der(cert_pem)?;
     let (_, cert) = parse_x509_certificate(&der)?;
     let (validity, now) = (cert.validity(), now().unix_timestamp());
-    let (start, end) = (
-        validity.not_before.timestamp(),
-        validity.not_after.timestamp(),
-    );
+    let start = validity.not_before.timestamp();
+    let end = validity.not_after.timestamp();
     let problem = if now < start {
         format!("is not valid until {}", date(start))
     } else if now > end {

@@ -67,7 +67,7 @@ fn derive(listen: SocketAddr, detected: Ipv4Addr) -> SocketAddr {
     }
 }
 
-fn is_loopback(endpoint: &str) -> bool {
+pub(crate) fn is_loopback(endpoint: &str) -> bool {
     let address = endpoint.parse::<SocketAddr>();
     address.is_ok_and(|address| address.ip().is_loopback())
 }

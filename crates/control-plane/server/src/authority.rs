@@ -6,13 +6,14 @@ mod upkeep;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use anyhow::{Context as _, Result};
 pub use joins::JoinService;
 use kontiki_apiserver::TokenIssuer;
 use kontiki_client::kubeconfig;
 use kontiki_config::{PKI, ServerConfig};
+use kontiki_consensus::PeerTls;
 use kontiki_io::files;
 use kontiki_pki::rotation::Rotation;
 use kontiki_pki::{
@@ -52,6 +53,10 @@ pub struct Signers {
     pub token_key_pem: String,
 }
 
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 impl Authorities {
     /// Reads them from the data directory. At a cluster's first start, generates them and an administrator's kubeconfig.
     pub fn load(config: &ServerConfig) -> Result<Self> {
@@ -76,41 +81,28 @@ impl Authorities {
 
     /// Sets the addresses for the next kubeconfig and server certificate.
     pub fn set_addresses(&self, addresses: Addresses) {
-        *self
-            .addresses
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner) = addresses;
-    }
-
-    fn addresses(&self) -> Addresses {
-        let addresses = self.addresses.lock();
-        addresses.unwrap_or_else(PoisonError::into_inner).clone()
+        *lock(&self.addresses) = addresses;
     }
 
     pub fn current(&self) -> Arc<Signers> {
-        self.current
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .clone()
+        lock(&self.current).clone()
     }
 
     /// The digest of the CA bundle that this replica's listeners use. It briefly lags behind `current` after a rotation step.
     pub fn digest_in_use(&self) -> String {
-        let in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
-        in_use.clone()
+        lock(&self.in_use).clone()
     }
 
     /// Records that the listeners now present certificates that are valid under these authorities.
     pub fn mark_in_use(&self, signers: &Signers) {
-        let mut in_use = self.in_use.lock().unwrap_or_else(PoisonError::into_inner);
-        *in_use = kontiki_pki::bundle_digest(signers.api.cert_pem());
+        *lock(&self.in_use) = kontiki_pki::bundle_digest(signers.api.cert_pem());
     }
 
     /// Updates the key directory to the latest step of a rotation, and applies it. This is cheap if nothing has changed, so
     /// callers that need the authorities for a given state call it first.
     pub fn follow(&self, snapshot: &Snapshot) -> Result<()> {
         let revision = Rotation::revision(snapshot);
-        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = lock(&self.followed);
         if *followed != revision
             && let Some(rotation) = Rotation::from_snapshot(snapshot)
         {
@@ -125,7 +117,7 @@ impl Authorities {
     pub fn follow_token_keys(&self, store: &Store, issuer: Arc<TokenIssuer>) {
         let (followed_store, followed) = (store.clone(), Mutex::new(0));
         let update = Arc::new(move || {
-            let mut followed = followed.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut followed = lock(&followed);
             let snapshot = followed_store.snapshot();
             let revision = Rotation::revision(&snapshot);
             if std::mem::replace(&mut *followed, revision) != revision
@@ -157,11 +149,9 @@ impl Authorities {
         if changed {
             let signers = Signers::load(&self.dir)?;
             self.clients.renew(signers.api.cert_pem())?;
-            *self.current.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(signers);
-            tracing::info!(
-                step = rotation.step.as_str(),
-                "the cluster's authorities have changed"
-            );
+            *lock(&self.current) = Arc::new(signers);
+            let step = rotation.step.as_str();
+            tracing::info!(step, "the cluster's authorities have changed");
         }
         Ok(())
     }
@@ -170,27 +160,17 @@ impl Authorities {
     pub fn write_kubeconfig(&self) -> Result<()> {
         let api = self.current().api.clone();
         let admin = api.ensure(&self.dir, "admin", &Subject::admin())?;
-        let Addresses {
-            endpoint, replicas, ..
-        } = self.addresses();
-        let server = format!("https://{endpoint}");
-        kubeconfig::write_with_replicas(
-            &self.kubeconfig,
-            &server,
-            &replicas,
-            api.cert_pem(),
-            &admin,
-        )
+        let addresses = lock(&self.addresses).clone();
+        let server = format!("https://{}", addresses.endpoint);
+        let (path, ca_pem) = (&self.kubeconfig, api.cert_pem());
+        kubeconfig::write_with_replicas(path, &server, &addresses.replicas, ca_pem, &admin)
     }
 
     /// The contents of `SERVER_FILES`, by name.
     pub fn files(&self) -> BTreeMap<String, String> {
         let current = self.current();
-        let (api, peers, front_proxy) = (
-            current.api.pair(),
-            current.peers.pair(),
-            current.front_proxy.pair(),
-        );
+        let (api, peers) = (current.api.pair(), current.peers.pair());
+        let front_proxy = current.front_proxy.pair();
         let contents = [
             &api.cert_pem,
             &api.key_pem,
@@ -209,7 +189,8 @@ impl Authorities {
     /// The API's server certificate, renewed if necessary. During a rotation, the old one is used until its authority is
     /// removed, because pods and kubeconfigs don't trust the new one yet.
     pub fn server_pair(&self, config: &ServerConfig) -> Result<Pair> {
-        let hosts = [config.certificate_hosts(), self.addresses().hosts].concat();
+        let shared = lock(&self.addresses).hosts.clone();
+        let hosts = [config.certificate_hosts(), shared].concat();
         let subject = Subject::gateway(&hosts);
         self.current()
             .api
@@ -237,10 +218,15 @@ impl Authorities {
             .ensure(&self.dir, "front-proxy-client", &subject)
     }
 
-    /// The certificate of the peer port, renewed if necessary.
-    pub fn peer_pair(&self, replica_id: u64) -> Result<Pair> {
-        let subject = Subject::peer(replica_id);
-        self.current().peers.ensure(&self.dir, "peer", &subject)
+    /// The TLS settings of the peer port, with a certificate that is renewed if necessary.
+    pub fn peer_tls(&self, replica_id: u64) -> Result<PeerTls> {
+        let peers = &self.current().peers;
+        let pair = peers.ensure(&self.dir, "peer", &Subject::peer(replica_id))?;
+        Ok(PeerTls {
+            ca_pem: peers.cert_pem().to_owned(),
+            cert_pem: pair.cert_pem,
+            key_pem: pair.key_pem,
+        })
     }
 
     /// The expiry of each certificate of this replica, in seconds since the Unix epoch.

@@ -37,10 +37,8 @@ pub struct ReplicaHealth(Consensus);
 impl ReplicaHealth {
     /// Also registers this replica's handler for the same query.
     pub fn new(consensus: &Consensus) -> Self {
-        consensus.handle_calls(
-            METHOD,
-            std::sync::Arc::new(HealthHandler(consensus.clone())),
-        );
+        let handler = std::sync::Arc::new(HealthHandler(consensus.clone()));
+        consensus.handle_calls(METHOD, handler);
         Self(consensus.clone())
     }
 }

@@ -226,13 +226,10 @@ struct Ticker {
 
 impl Ticker {
     fn new(consensus: &Consensus) -> Self {
-        let changed = Arc::new(Notify::new());
-        let waker = changed.clone();
-        let waker = Arc::new(move || waker.notify_one());
-        let interest = Interest::resource(CONFIGURATION);
+        let (changed, _subscription) = crate::setting::watch(consensus, CONFIGURATION);
         Self {
             changed,
-            _subscription: consensus.store().subscribe(&interest, waker),
+            _subscription,
         }
     }
 

@@ -46,17 +46,15 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let (report, unavailable) = watch::channel(false);
     let following = spawn(TaskKind::Housekeeping, remote.clone().follow(report));
     let (repair, connections) = (GatewayRepair::new(&config, picker), clients.connections());
-    let renewal = spawn(
-        TaskKind::Housekeeping,
-        renew(
-            cert_files,
-            remote.clone(),
-            cert,
-            served_cert,
-            clients,
-            repair,
-        ),
+    let renewal = renew(
+        cert_files,
+        remote.clone(),
+        cert,
+        served_cert,
+        clients,
+        repair,
     );
+    let renewal = spawn(TaskKind::Housekeeping, renewal);
     let revocations = relay::follow_revocations(remote.clone(), connections.clone());
     let revocations = spawn(TaskKind::Housekeeping, revocations);
     let router = relay::router(remote as Arc<dyn Replicas>);

@@ -1,7 +1,7 @@
 //! The identity of this replica and its cluster: read from disk or the configuration, or received from the cluster that it
 //! joins.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -41,7 +41,7 @@ pub struct Identity {
 impl Identity {
     /// Reads the stored identity. At the first start, creates one by founding or joining a cluster.
     pub async fn find(config: &ServerConfig) -> Result<Self> {
-        let path = path(&config.data_dir);
+        let path = config.data_dir.join(IDENTITY);
         if path.exists() {
             let identity: Self = kontiki_config::load(&path)?;
             identity.check(config)?;
@@ -169,11 +169,8 @@ async fn check_no_cluster_calls(config: &ServerConfig) -> Result<()> {
 pub fn next_cluster_id(cluster_id: &str) -> String {
     let now_unix_s = SystemClock::shared().unix_ms() / 1000;
     let generation = now_unix_s.max(generation(cluster_id).saturating_add(1));
-    format!(
-        "{}+{generation}-{}",
-        lineage(cluster_id),
-        kontiki_pki::random_hex(4)
-    )
+    let (lineage, random) = (lineage(cluster_id), kontiki_pki::random_hex(4));
+    format!("{lineage}+{generation}-{random}")
 }
 
 /// Orders the ids of one lineage by age. Format 1 did not record a generation, so all its restores have the same.
@@ -197,22 +194,14 @@ pub(crate) fn founders(config: &ServerConfig, replica_id: u64) -> Vec<Member> {
         matched_index: None,
     };
     if config.initial_members.is_empty() {
-        return vec![member(
-            replica_id,
-            &config.name,
-            &config.advertise_peer,
-            &config.advertise,
-        )];
+        let (peer, api) = (&config.advertise_peer, &config.advertise);
+        return vec![member(replica_id, &config.name, peer, api)];
     }
     config
         .initial_members
         .iter()
         .map(|m| member(m.id, &m.name, &m.peer_endpoint, &m.api_endpoint))
         .collect()
-}
-
-fn path(data_dir: &Path) -> PathBuf {
-    data_dir.join(IDENTITY)
 }
 
 #[cfg(test)]

@@ -280,7 +280,6 @@ fn consensus_config(
     identity: &Identity,
     authorities: &Authorities,
 ) -> Result<Config> {
-    let peer = authorities.peer_pair(identity.replica_id)?;
     Ok(Config {
         cluster_id: identity.cluster_id.clone(),
         replica_id: identity.replica_id,
@@ -294,11 +293,7 @@ fn consensus_config(
         peer_listen: config.peer_listen,
         advertise_peer: config.advertise_peer.clone(),
         advertise_api: config.advertise.clone(),
-        peer_tls: PeerTls {
-            ca_pem: authorities.current().peers.cert_pem().to_owned(),
-            cert_pem: peer.cert_pem,
-            key_pem: peer.key_pem,
-        },
+        peer_tls: authorities.peer_tls(identity.replica_id)?,
         timing: kontiki_consensus::Timing::default(),
         retention: kontiki_consensus::Retention::default(),
         sealing: encryption_config(config)?,
@@ -308,11 +303,9 @@ fn consensus_config(
 /// Which resources a replica encrypts on its disk, and with which keyring.
 pub fn encryption_config(config: &ServerConfig) -> Result<Sealing> {
     let default = || config.data_dir.join(PKI).join(KEYRING);
+    let keyring = config.encryption_keyring_file.clone();
     Ok(Sealing {
-        keyring: config
-            .encryption_keyring_file
-            .clone()
-            .unwrap_or_else(default),
+        keyring: keyring.unwrap_or_else(default),
         resources: config.encrypted_resources()?,
     })
 }
@@ -414,4 +407,3 @@ fn manager_options(
         only: None,
     })
 }
-

@@ -22,10 +22,7 @@ pub struct Port {
 /// Binds every address that the replica serves.
 pub fn bind(config: &ServerConfig) -> Result<Vec<Port>> {
     let mut ports = vec![Port::bind(config.listen, false)?];
-    for shared in [config.shared_listen, config.pod_listen]
-        .into_iter()
-        .flatten()
-    {
+    for shared in config.shared_listen.into_iter().chain(config.pod_listen) {
         ports.push(Port::bind(shared, true)?);
     }
     Ok(ports)

@@ -63,10 +63,7 @@ async fn serve(rest: Router, api_request: Question) -> Result<Arc<Value>, String
         .body(api_request.body.map_or_else(Body::empty, Body::from))
         .map_err(|reason| reason.to_string())?;
     request.extensions_mut().insert(user);
-    let response = match rest.oneshot(request).await {
-        Ok(response) => response,
-        Err(never) => match never {},
-    };
+    let Ok(response) = rest.oneshot(request).await;
     let is_success = response.status().is_success();
     let body = to_bytes(response.into_body(), MAX_RESPONSE_BYTES).await;
     let body = body.map_err(|reason| reason.to_string())?;

@@ -16,7 +16,6 @@ use std::time::{Duration, SystemTime};
 use anyhow::Result;
 use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
-use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests;
 use kontiki_client::objects::ObjectClient;
@@ -132,7 +131,7 @@ async fn report(kubeconfig: &KubeconfigArgs, path: &Path, reason: &str) -> Resul
         "lastTimestamp": now,
         "count": 1,
     });
-    let client = ApiClient::new(&kubeconfig.load_with_failover().await?)?;
+    let client = kubeconfig.api_client().await?;
     client
         .send_with("POST", EVENTS, &[], event.to_string().into())
         .await?

@@ -9,8 +9,8 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
-use kontiki_client::grpc::Cluster;
-use kontiki_client::{grpc, kubeconfig};
+use kontiki_client::grpc::{self, Cluster};
+use kontiki_client::kubeconfig;
 use kontiki_config::ServerConfig;
 use kontiki_consensus::Consensus;
 use kontiki_consensus::transport::Peer;
@@ -91,10 +91,7 @@ async fn become_voter(
             api_endpoint: config.advertise.clone(),
             learner_only: true,
         };
-        cluster
-            .add_member(request)
-            .await
-            .map_err(grpc::status_error)?;
+        grpc::call(cluster.add_member(request)).await?;
     }
     // A linearizable read proves that replication and calls to the leader both work, and waits until the log is applied.
     if consensus.read_barrier().await.is_err() {
@@ -104,8 +101,8 @@ async fn become_voter(
             this_replica.endpoint
         );
     }
-    let promoted = cluster.promote_member(PromoteMemberRequest { id }).await;
-    promoted.map(|_| ()).map_err(grpc::status_error)
+    grpc::call(cluster.promote_member(PromoteMemberRequest { id })).await?;
+    Ok(())
 }
 
 /// Connects to a replica that has a leader, and returns the members that it lists.

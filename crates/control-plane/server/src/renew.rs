@@ -30,12 +30,7 @@ pub async fn run(
     consensus: Consensus,
     api: ApiServer,
 ) {
-    let changed = Arc::new(Notify::new());
-    let waker = changed.clone();
-    let _subscription = consensus.store().subscribe(
-        &Interest::resource(CONFIGURATION),
-        Arc::new(move || waker.notify_one()),
-    );
+    let (changed, _subscription) = crate::setting::watch(&consensus, CONFIGURATION);
     let mut clock_steps = ClockSteps::start();
     let renewing = async {
         loop {
@@ -71,12 +66,7 @@ fn renew(
     let signers = authorities.current();
     let gateway = authorities.server_pair(config)?;
     cert.renew(&gateway.cert_pem, &gateway.key_pem)?;
-    let peer = authorities.peer_pair(consensus.id())?;
-    consensus.renew_peer_tls(&PeerTls {
-        ca_pem: authorities.current().peers.cert_pem().to_owned(),
-        cert_pem: peer.cert_pem,
-        key_pem: peer.key_pem,
-    })?;
+    consensus.renew_peer_tls(&authorities.peer_tls(consensus.id())?)?;
     authorities.write_kubeconfig()?;
     set_front_proxy_identity(authorities, api)?;
     authorities.mark_in_use(&signers);

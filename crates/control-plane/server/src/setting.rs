@@ -1,9 +1,22 @@
 //! Cluster settings: JSON values in the replicated state that the API does not expose.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
+use kontiki_consensus::Consensus;
 use kontiki_state::command::CONFIGURATION;
-use kontiki_state::{Header, Key, Op, Precondition, Proposal, Revision};
+use kontiki_state::{Header, Interest, Key, Op, Precondition, Proposal, Revision, Subscription};
 use serde::Serialize;
+use tokio::sync::Notify;
+
+/// Notifies of each change to a stored resource, for as long as the subscription is kept.
+pub(crate) fn watch(consensus: &Consensus, resource: &str) -> (Arc<Notify>, Subscription) {
+    let changed = Arc::new(Notify::new());
+    let notifier = changed.clone();
+    let waker = Arc::new(move || notifier.notify_one());
+    let interest = Interest::resource(resource);
+    (changed, consensus.store().subscribe(&interest, waker))
+}
 
 /// A compare-and-swap of a setting. It creates the setting if `read_at` is `None`, and otherwise updates it if it is still at
 /// that revision.

@@ -161,13 +161,9 @@ mod tests {
         for (idx, late_ms) in [1, 2, 3, 50].into_iter().enumerate() {
             latencies.record_received(idx, Duration::from_millis(late_ms));
         }
-        assert_eq!(
-            latencies.percentile(50),
-            Duration::from_millis(2) + BUCKET_WIDTH
-        );
-        assert_eq!(
-            latencies.percentile(99),
-            Duration::from_millis(50) + BUCKET_WIDTH
-        );
+        for (percent, ms) in [(50, 2), (99, 50)] {
+            let expected = Duration::from_millis(ms) + BUCKET_WIDTH;
+            assert_eq!(latencies.percentile(percent), expected);
+        }
     }
 }

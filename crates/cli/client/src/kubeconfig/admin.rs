@@ -9,6 +9,7 @@ use kontiki_pki::{Pair, elliptic};
 use serde_json::{Value, json};
 
 use super::{CONTEXT, REPLICAS_EXTENSION, USER, shared};
+use crate::json::{items, text};
 
 /// Writes a kubeconfig whose context `kontiki` points to `server`.
 pub fn write(path: &Path, server: &str, ca_pem: &str, identity: &Pair) -> Result<()> {
@@ -45,7 +46,7 @@ pub fn write_with_replicas(
 
     let before = shared::read(path).ok().filter(Value::is_object);
     let before = before.unwrap_or_else(|| json!({ "apiVersion": "v1", "kind": "Config" }));
-    let entries = |list: &str| before[list].as_array().into_iter().flatten();
+    let entries = |list: &str| items(&before[list]).iter();
     let context = |name: &String| {
         let existing = entries("contexts").find(|entry| entry["name"] == **name);
         let new = json!({ "name": name, "context": { "cluster": name, "user": USER } });
@@ -74,7 +75,7 @@ pub fn write_with_replicas(
         own.extend(added);
         after[list] = own.into();
     }
-    let mut contexts = after["contexts"].as_array().into_iter().flatten();
+    let mut contexts = items(&after["contexts"]).iter();
     if !contexts.any(|entry| entry["name"] == before["current-context"]) {
         after["current-context"] = CONTEXT.into();
     }
@@ -86,23 +87,18 @@ pub fn write_with_replicas(
 
 /// The names of the entries that were written for replicas last time, some of which may have been removed since.
 fn previous_replicas(config: &Value) -> Vec<&Value> {
-    let clusters = || config["clusters"].as_array().into_iter().flatten();
-    let own = clusters().filter(|entry| entry["name"] == CONTEXT);
-    let extensions = own.filter_map(|entry| entry["cluster"]["extensions"].as_array());
-    let endpoints = extensions
-        .flatten()
-        .filter_map(|entry| entry["extension"]["endpoints"].as_array())
-        .flatten();
-    let servers: Vec<String> = endpoints
+    let clusters = || items(&config["clusters"]).iter();
+    let servers: Vec<String> = clusters()
+        .filter(|entry| entry["name"] == CONTEXT)
+        .flat_map(|entry| items(&entry["cluster"]["extensions"]))
+        .flat_map(|entry| items(&entry["extension"]["endpoints"]))
         .filter_map(|endpoint| Some(format!("https://{}", endpoint.as_str()?)))
         .collect();
-    let is_replica = |entry: &&Value| {
-        let name = entry["name"].as_str().unwrap_or_default();
-        name.starts_with(&format!("{CONTEXT}-"))
-            && servers.iter().any(|it| entry["cluster"]["server"] == **it)
-    };
-    let replicas = clusters().filter(is_replica);
-    replicas.map(|entry| &entry["name"]).collect()
+    clusters()
+        .filter(|entry| text(&entry["name"]).starts_with(&format!("{CONTEXT}-")))
+        .filter(|entry| servers.iter().any(|it| entry["cluster"]["server"] == **it))
+        .map(|entry| &entry["name"])
+        .collect()
 }
 
 #[cfg(test)]
@@ -116,10 +112,7 @@ mod tests {
     fn contexts_track_members_and_keep_user_entries() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig");
-        let pair = Pair {
-            cert_pem: "C".repeat(1500),
-            key_pem: "KEY\n".into(),
-        };
+        let pair = crate::kubeconfig::tests::pair(&"C".repeat(1500));
         let write = |ids: [u8; 2]| {
             let replicas = ids.map(|id| (format!("m{id}"), format!("10.0.0.{id}:6443")));
             write_with_replicas(&path, "https://10.0.0.100:6443", &replicas, "CA", &pair).unwrap();
@@ -141,10 +134,8 @@ mod tests {
         let replicas = |context| config(context).unwrap().replicas().unwrap();
         assert_eq!(replicas(None).unwrap(), ["10.0.0.2:6443", "10.0.0.3:6443"]);
         assert_eq!(replicas(Some("kontiki-m3")), None);
-        let one_line = format!(
-            "client-certificate-data: {}",
-            STANDARD.encode(&pair.cert_pem)
-        );
+        let encoded = STANDARD.encode(&pair.cert_pem);
+        let one_line = format!("client-certificate-data: {encoded}");
         assert!(files::read(&path).unwrap().contains(&one_line));
     }
 }

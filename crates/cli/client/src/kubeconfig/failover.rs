@@ -7,10 +7,21 @@ use kontiki_failover::{Failure, NoReplica, ReplicaPicker};
 use kontiki_proto::cluster::WatchReplicasResponse;
 
 use super::{CONTEXT, KubeconfigArgs};
+use crate::api::ApiClient;
 use crate::config::Access;
 use crate::grpc;
 
 impl KubeconfigArgs {
+    /// A REST client of a replica that is serving.
+    pub async fn api_client(&self) -> Result<ApiClient> {
+        ApiClient::new(&self.load_with_failover().await?)
+    }
+
+    /// A client of the gRPC cluster service of a replica that is serving.
+    pub async fn cluster_client(&self) -> Result<grpc::Cluster> {
+        grpc::cluster(&self.load_with_failover().await?).await
+    }
+
     /// Like [`load`](Self::load), but points to another replica if the kubeconfig's server is not serving.
     pub async fn load_with_failover(&self) -> Result<Access> {
         Ok(self.find_replica().await?.0)

@@ -237,10 +237,8 @@ fn normalize_server(server: &str) -> Result<String> {
     let url = url::Url::parse(server).context(EXPECTED)?;
     ensure!(url.scheme() == "https", EXPECTED);
     let (host, port) = (url.host_str().context(EXPECTED)?, url.port().unwrap_or(443));
-    Ok(format!(
-        "https://{host}:{port}{}",
-        url.path().trim_end_matches('/')
-    ))
+    let path = url.path().trim_end_matches('/');
+    Ok(format!("https://{host}:{port}{path}"))
 }
 
 /// PEM text from a `*-data` field, or else from a file.
@@ -248,12 +246,9 @@ fn pem(data: Option<&str>, file: Option<&str>) -> Result<Option<String>> {
     let Some(data) = data else {
         return file.map(|file| files::read(Path::new(file))).transpose();
     };
-    let decoded = STANDARD
-        .decode(data.trim())
-        .ok()
-        .and_then(|bytes| String::from_utf8(bytes).ok());
-    decoded
-        .map(Some)
+    let bytes = STANDARD.decode(data.trim()).ok();
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok());
+    text.map(Some)
         .context("a certificate or key in the kubeconfig is not base64-encoded PEM")
 }
 
@@ -292,10 +287,8 @@ mod tests {
             assert_eq!(client_config.ca_pem, "CA");
             assert_eq!(merged.namespace(), name);
         }
-        let error = MergedKubeconfig::read(&paths, Some("three"))
-            .err()
-            .unwrap()
-            .to_string();
+        let error = MergedKubeconfig::read(&paths, Some("three")).err();
+        let error = error.unwrap().to_string();
         assert!(error.ends_with("which has: one, two"), "{error}");
         let error = MergedKubeconfig::read(&[empty], None).err().unwrap();
         assert!(error.to_string().contains("--context"), "{error}");

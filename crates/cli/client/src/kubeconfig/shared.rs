@@ -85,10 +85,9 @@ pub fn remove(file: &Path, own: &Path) -> Result<()> {
 }
 
 fn entry_of<'a>(config: &'a Value, (list, name): (&str, &str)) -> &'a Value {
-    let mut entries = config[list].as_array().into_iter().flatten();
-    entries
-        .find(|entry| entry["name"] == name)
-        .unwrap_or(&Value::Null)
+    let mut entries = crate::json::items(&config[list]).iter();
+    let entry = entries.find(|entry| entry["name"] == name);
+    entry.unwrap_or(&Value::Null)
 }
 
 pub(super) fn read(path: &Path) -> Result<Value> {
@@ -107,16 +106,11 @@ pub(super) fn write(path: &Path, config: &Value) -> Result<()> {
 mod tests {
     use std::path::PathBuf;
 
-    use kontiki_pki::Pair;
-
     use super::*;
 
     fn own(folder: &Path, port: u16) -> PathBuf {
         let path = folder.join("own");
-        let pair = Pair {
-            cert_pem: "C".repeat(1500),
-            key_pem: "K\n".into(),
-        };
+        let pair = crate::kubeconfig::tests::pair(&"C".repeat(1500));
         let server = format!("{LOCAL}{port}");
         super::super::write(&path, &server, "CA\n", &pair).unwrap();
         path

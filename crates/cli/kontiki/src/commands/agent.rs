@@ -15,8 +15,7 @@ use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::AgentConfig;
-use kontiki_join::renewal;
-use kontiki_join::renewal::CertificateFiles;
+use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::docker;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::docker::Docker;
@@ -151,10 +150,7 @@ async fn clean_up(node: &Node, purge: bool) -> Result<()> {
 }
 
 fn merge(args: Args) -> Result<AgentConfig> {
-    let mut config: AgentConfig = match &args.config {
-        Some(path) => kontiki_config::load(path)?,
-        None => AgentConfig::default(),
-    };
+    let mut config: AgentConfig = daemon::load_config(args.config.as_deref())?;
     macro_rules! set {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
@@ -185,6 +181,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
             cert_files.dir.display()
         );
     };
+    let static_pods = config.static_pod_path.clone();
     Ok(Node {
         node_name: config.node_name.clone(),
         replicas: process::replica_picker(&config.servers, &config.data_dir),
@@ -201,12 +198,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         labels: labels(&config.labels)?,
         capacity: None,
         reserved: reserved(&config.system_reserved)?,
-        static_pods: Some(
-            config
-                .static_pod_path
-                .clone()
-                .unwrap_or_else(|| config.data_dir.join("static-pods")),
-        ),
+        static_pods: static_pods.or_else(|| Some(config.data_dir.join("static-pods"))),
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
@@ -228,11 +220,7 @@ fn reserved(amounts: &BTreeMap<String, String>) -> Result<Capacity> {
     let mut reserved = Capacity::default();
     for (name, text) in amounts {
         let invalid = || format!("system-reserved: invalid quantity {text:?} for {name}");
-        let bytes = || {
-            memory_bytes(text)
-                .map_err(anyhow::Error::new)
-                .with_context(invalid)
-        };
+        let bytes = || memory_bytes(text).with_context(invalid);
         match name.as_str() {
             "cpu" => reserved.cpu_milli = u64::try_from(cpu_milli(text).with_context(invalid)?)?,
             "memory" => reserved.memory_bytes = u64::try_from(bytes()?)?,
@@ -316,10 +304,8 @@ mod tests {
             ("nodefs.available", "101%"),
             ("pid", "1"),
         ] {
-            assert!(
-                thresholds(&map(&[(signal, text)])).is_err(),
-                "{signal} {text}"
-            );
+            let parsed = thresholds(&map(&[(signal, text)]));
+            assert!(parsed.is_err(), "{signal} {text}");
         }
     }
 }

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
+use kontiki_client::json::text;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests::{Index, planned};
 use kontiki_client::objects::ObjectClient;
@@ -48,13 +49,14 @@ pub async fn run(args: Args) -> Result<()> {
             // An earlier manifest may have defined the kind.
             objects.refresh_discovery().await?;
         }
-        let (resource, name) = (
-            objects.resource_of(manifest)?,
-            &manifest["metadata"]["name"],
-        );
+        let resource = objects.resource_of(manifest)?;
         let path = objects.path_of(manifest, &namespace)?;
         let outcome = apply_one(&objects, manifest, &path, planned_state).await;
-        let name = format!("{}/{}", resource.plural, name.as_str().unwrap_or_default());
+        let name = format!(
+            "{}/{}",
+            resource.plural,
+            text(&manifest["metadata"]["name"])
+        );
         println!("{name} {}", outcome.with_context(|| name.clone())?);
     }
     Ok(())

@@ -11,7 +11,6 @@ use anyhow::{Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::Subcommand;
-use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::{grpc, kubeconfig};
 use kontiki_io::output::Progress;
@@ -76,21 +75,12 @@ enum Action {
 pub async fn run(args: Args) -> Result<()> {
     let kubeconfig = &args.kubeconfig;
     match args.action {
-        Action::Status { json: as_json } => {
-            let status = status(kubeconfig).await?;
-            if as_json {
-                output::json(&to_json(&status))
-            } else {
-                print(&status)
-            }
-        }
+        Action::Status { json: true } => output::json(&to_json(&status(kubeconfig).await?)),
+        Action::Status { json: false } => print(&status(kubeconfig).await?),
         Action::Renew => {
             renew(kubeconfig, KeyChange::IfPossible).await?;
-            let files: Vec<String> = kubeconfig
-                .files()
-                .iter()
-                .map(|path| path.display().to_string())
-                .collect();
+            let files = kubeconfig.files();
+            let files: Vec<_> = files.iter().map(|path| path.to_string_lossy()).collect();
             println!("Renewed {}", files.join(", "));
         }
         Action::Revoke { holder, name } => revoke::revoke(kubeconfig, holder, &name).await?,
@@ -139,15 +129,14 @@ pub async fn run(args: Args) -> Result<()> {
 
 /// The number of keys that verify ServiceAccount tokens; `None` if the request fails.
 async fn n_token_keys(kubeconfig: &KubeconfigArgs) -> Option<usize> {
-    let client = ApiClient::new(&kubeconfig.load_with_failover().await.ok()?).ok()?;
+    let client = kubeconfig.api_client().await.ok()?;
     let jwks = client.get("/openid/v1/jwks").await.ok()?.json().ok()?;
     Some(jwks["keys"].as_array()?.len())
 }
 
 async fn status(kubeconfig: &KubeconfigArgs) -> Result<GetCertificatesResponse> {
-    let mut cluster = grpc::cluster(&kubeconfig.load_with_failover().await?).await?;
-    let response = cluster.get_certificates(GetCertificatesRequest {}).await;
-    Ok(response.map_err(grpc::status_error)?.into_inner())
+    let mut cluster = kubeconfig.cluster_client().await?;
+    grpc::call(cluster.get_certificates(GetCertificatesRequest {})).await
 }
 
 /// Waits until all machines have adopted the step `after`, takes the step `name`, and waits until they have adopted that. If
@@ -166,13 +155,10 @@ async fn step(
     loop {
         let mut pending = match status(kubeconfig).await {
             Ok(status) if !taken && (status.behind.is_empty() || force) => {
-                let mut cluster = grpc::cluster(&kubeconfig.load_with_failover().await?).await?;
+                let mut cluster = kubeconfig.cluster_client().await?;
                 let after = after.to_owned();
                 let request = RotateAuthoritiesRequest { after, force };
-                cluster
-                    .rotate_authorities(request)
-                    .await
-                    .map_err(grpc::status_error)?;
+                grpc::call(cluster.rotate_authorities(request)).await?;
                 taken = true;
                 vec!["all machines".to_owned()]
             }
@@ -237,10 +223,8 @@ async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()>
 
 /// The key as it is embedded in the kubeconfig; `None` if it is not embedded, or is shared with another certificate.
 fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &Pair) -> Result<Option<String>> {
-    let texts = kubeconfig
-        .files()
-        .into_iter()
-        .map(|path| files::read(&path));
+    let paths = kubeconfig.files();
+    let texts = paths.iter().map(|path| files::read(path));
     let text = texts.collect::<Result<String>>()?;
     let count = |pem: &str| text.matches(&STANDARD.encode(pem)).count();
     let forms = [
@@ -248,9 +232,8 @@ fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &Pair) -> Result<Option<Strin
         pair.key_pem.clone(),
     ];
     let n_certs = count(&pair.cert_pem);
-    Ok(forms
-        .into_iter()
-        .find(|key| n_certs > 0 && count(key) == n_certs))
+    let is_unshared = |key: &String| n_certs > 0 && count(key) == n_certs;
+    Ok(forms.into_iter().find(is_unshared))
 }
 
 fn to_json(status: &GetCertificatesResponse) -> serde_json::Value {
@@ -282,11 +265,8 @@ fn print(status: &GetCertificatesResponse) {
         for certificate in &replica.certificates {
             let expiry = chrono::DateTime::from_timestamp(certificate.expires_unix_s, 0);
             let expiry = expiry.map(|it| it.format("%Y-%m-%d").to_string());
-            rows.push(vec![
-                id.clone(),
-                certificate.name.clone(),
-                expiry.unwrap_or_default(),
-            ]);
+            let name = certificate.name.clone();
+            rows.push(vec![id.clone(), name, expiry.unwrap_or_default()]);
         }
     }
     output::table(&["REPLICA", "CERTIFICATE", "EXPIRES"], &rows);

@@ -100,17 +100,12 @@ pub async fn run(args: Args) -> Result<()> {
 fn read(args: &Args) -> Result<Project> {
     let warnings = Warnings::default();
     let loaded = kontiki_compose::load(&args.file, &warnings)?;
-    let project = kontiki_compose::convert(
-        loaded,
-        args.project_name.as_deref(),
-        &args.profile,
-        &warnings,
-    )?;
+    let name = args.project_name.as_deref();
+    let project = kontiki_compose::convert(loaded, name, &args.profile, &warnings)?;
     if !matches!(args.action, Action::Down { .. }) {
-        warnings
-            .into_vec()
-            .iter()
-            .for_each(|note| eprintln!("note: {note}"));
+        for note in warnings.into_vec() {
+            eprintln!("note: {note}");
+        }
     }
     Ok(project)
 }

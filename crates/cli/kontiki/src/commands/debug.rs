@@ -12,6 +12,7 @@ use flate2::write::GzEncoder;
 use kontiki_client::api::ApiClient;
 use kontiki_client::config::Access;
 use kontiki_client::grpc;
+use kontiki_client::json::items;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output::Progress;
 use kontiki_io::{files, output, redact};
@@ -179,13 +180,10 @@ impl Bundle {
 /// Returns the id and API endpoint of each member, and the cluster's status as text.
 async fn status(client_config: &Access) -> Result<(Vec<(u64, String)>, String)> {
     let mut cluster = grpc::cluster(client_config).await?;
-    let status = cluster.get_status(GetStatusRequest {}).await;
-    let status = status.map_err(grpc::status_error)?.into_inner();
+    let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
     let encryption = cluster.get_encryption(GetEncryptionRequest {}).await;
-    let members = status
-        .members
-        .iter()
-        .map(|member| (member.id, member.api_endpoint.clone()));
+    let members = status.members.iter();
+    let members = members.map(|member| (member.id, member.api_endpoint.clone()));
     // Both messages hold ids, counts and addresses only.
     let text = match encryption {
         Ok(encryption) => format!("{status:#?}\n{:#?}\n", encryption.into_inner()),
@@ -209,13 +207,9 @@ async fn with_timeout<T>(response: impl Future<Output = Result<T>>) -> Result<T>
 async fn objects(client_config: &Access, path: &str) -> Result<String> {
     let path = format!("{path}?limit={MAX_OBJECTS}");
     let list = ApiClient::new(client_config)?.get(&path).await?.json()?;
-    let items = list["items"].as_array().map_or(&[][..], Vec::as_slice);
-    let selected: Vec<Value> = items.iter().map(select_fields).collect();
-    let remaining = list["metadata"]["remainingItemCount"].clone();
-    Ok(redact::text(&format!(
-        "{:#}",
-        json!({ "items": selected, "left": remaining })
-    )))
+    let selected: Vec<Value> = items(&list["items"]).iter().map(select_fields).collect();
+    let content = json!({ "items": selected, "left": list["metadata"]["remainingItemCount"] });
+    Ok(redact::text(&format!("{content:#}")))
 }
 
 /// The `FIELDS` of an object, keyed by their paths.
@@ -241,11 +235,8 @@ fn local_files(layout: &Layout) -> Vec<PathBuf> {
 /// The name in the archive, `files/FOLDER/FILE`. It tells files apart without revealing their full paths.
 fn name(path: &Path) -> String {
     let folder = path.parent().and_then(Path::file_name);
-    let parts = ["files".as_ref()]
-        .into_iter()
-        .chain(folder)
-        .chain(path.file_name());
-    let parts: PathBuf = parts.collect();
+    let mut parts = PathBuf::from("files");
+    parts.extend(folder.into_iter().chain(path.file_name()));
     parts.display().to_string()
 }
 

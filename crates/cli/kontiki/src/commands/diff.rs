@@ -17,10 +17,7 @@ pub struct Args {
 /// Prints one line per changed field.
 pub async fn run(args: Args) -> Result<()> {
     let (_, object_ref, history) = args.target.read().await?;
-    let (current, older) = history
-        .versions
-        .split_last()
-        .expect("an empty history is an error");
+    let (current, older) = history.current_and_older();
     let earlier = match (args.revision, older.last()) {
         (Some(revision), _) => history.at(revision)?,
         (None, Some(before)) => before,
@@ -35,10 +32,11 @@ pub async fn run(args: Args) -> Result<()> {
         (ChangeType::Deleted, ChangeType::Deleted) => {}
         (_, ChangeType::Deleted) => println!("- deleted"),
         (ChangeType::Deleted, _) => println!("+ created"),
-        _ => current
-            .differences(earlier)
-            .iter()
-            .for_each(|line| println!("{line}")),
+        _ => {
+            for difference in current.differences(earlier) {
+                println!("{difference}");
+            }
+        }
     }
     Ok(())
 }

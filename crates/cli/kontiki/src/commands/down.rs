@@ -82,11 +82,8 @@ pub async fn stop(layout: &Layout, purge: bool) -> Result<()> {
     progress.begin("containers");
     // Without a container engine, containers remain, but the control plane is stopped anyway.
     let cleaned = clean_nodes(layout, purge);
-    progress.end(if cleaned.is_ok() {
-        "removed"
-    } else {
-        "some remain"
-    });
+    let outcome = cleaned.as_ref().map_or("some remain", |()| "removed");
+    progress.end(outcome);
     progress.begin("control plane");
     for server in &servers {
         server.stop().await?;

@@ -4,11 +4,9 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use clap::Subcommand;
-use kontiki_client::grpc;
-use kontiki_client::grpc::Cluster;
+use kontiki_client::grpc::{self, Cluster};
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_io::output;
-use kontiki_io::output::Progress;
+use kontiki_io::output::{self, Progress};
 use kontiki_proto::cluster::{
     GetEncryptionRequest, GetEncryptionResponse, ReplicaEncryption, RotateEncryptionKeysRequest,
 };
@@ -41,34 +39,24 @@ enum Action {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let client_config = args.kubeconfig.load_with_failover().await?;
-    let mut cluster = grpc::cluster(&client_config).await?;
+    let mut cluster = args.kubeconfig.cluster_client().await?;
     match args.action {
-        Action::Status { json: as_json } => {
-            let status = status(&mut cluster).await?;
-            if as_json {
-                output::json(&to_json(&status))
-            } else {
-                print(&status)
-            }
-        }
+        Action::Status { json: true } => output::json(&to_json(&status(&mut cluster).await?)),
+        Action::Status { json: false } => print(&status(&mut cluster).await?),
         Action::Rotate { wait } => rotate(&mut cluster, Duration::from_secs(wait)).await?,
     }
     Ok(())
 }
 
 async fn status(cluster: &mut Cluster) -> Result<GetEncryptionResponse> {
-    let response = cluster.get_encryption(GetEncryptionRequest {}).await;
-    Ok(response.map_err(grpc::status_error)?.into_inner())
+    grpc::call(cluster.get_encryption(GetEncryptionRequest {})).await
 }
 
 async fn rotate(cluster: &mut Cluster, wait: Duration) -> Result<()> {
     let mut progress = Progress::default();
     progress.begin("rotating");
-    let response = cluster
-        .rotate_encryption_keys(RotateEncryptionKeysRequest {})
-        .await;
-    let rotation = response.map_err(grpc::status_error)?.into_inner().rotation;
+    let response = cluster.rotate_encryption_keys(RotateEncryptionKeysRequest {});
+    let rotation = grpc::call(response).await?.rotation;
     let deadline = tokio::time::Instant::now() + wait;
     loop {
         // Errors are retried, because the replica may be restarting.
@@ -155,50 +143,32 @@ fn print(status: &GetEncryptionResponse) {
 /// One row per key, and one for objects that should be encrypted but are not yet.
 fn rows(replica: &ReplicaEncryption) -> Vec<Vec<String>> {
     let state = match (replica.error.as_str(), replica.settled) {
-        ("", true) => "settled".to_owned(),
-        ("", false) => "rewriting".to_owned(),
-        (error, _) => error.to_owned(),
+        ("", true) => "settled",
+        ("", false) => "rewriting",
+        (error, _) => error,
     };
     let resources = match replica.resources.as_str() {
         "" => "-",
         resources => resources,
     };
-    let row = |key: &str, used: &str, created: String, objects: String, entries: String| {
-        vec![
-            replica.replica_id.to_string(),
-            resources.to_owned(),
-            state.clone(),
-            replica.rotation.to_string(),
-            key.to_owned(),
-            used.to_owned(),
-            created,
-            objects,
-            entries,
-        ]
+    let (id, rotation) = (replica.replica_id.to_string(), replica.rotation.to_string());
+    let row = |cells: [&str; 5]| {
+        let common = [&id, resources, state, &rotation];
+        common.into_iter().chain(cells).map(String::from).collect()
     };
-    let dash = || "-".to_owned();
-    let mut rows: Vec<_> = replica
-        .keys
-        .iter()
-        .map(|key| {
-            let created = chrono::DateTime::from_timestamp_millis(key.created_unix_ms)
-                .map(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true));
-            let used = if key.seals { "encrypt" } else { "decrypt" };
-            row(
-                &key.id,
-                used,
-                created.unwrap_or_default(),
-                key.n_objects.to_string(),
-                key.n_log_entries.to_string(),
-            )
-        })
-        .collect();
+    let mut rows = Vec::new();
+    for key in &replica.keys {
+        let created = kontiki_pki::date(key.created_unix_ms / 1000);
+        let used = if key.seals { "encrypt" } else { "decrypt" };
+        let (objects, entries) = (key.n_objects.to_string(), key.n_log_entries.to_string());
+        rows.push(row([&key.id, used, &created, &objects, &entries]));
+    }
     if replica.n_plain_objects > 0 {
         let plain = replica.n_plain_objects.to_string();
-        rows.push(row("plain", "-", dash(), plain, dash()));
+        rows.push(row(["plain", "-", "-", &plain, "-"]));
     }
     if rows.is_empty() {
-        rows.push(row("-", "-", dash(), dash(), dash()));
+        rows.push(row(["-"; 5]));
     }
     rows
 }

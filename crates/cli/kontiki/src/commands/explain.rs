@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::pod_problems;
 use kontiki_io::output;
@@ -68,7 +69,7 @@ pub async fn run(args: Args) -> Result<()> {
         return Ok(());
     }
     println!();
-    if has_node(&pod) {
+    if !text(&pod["spec"]["nodeName"]).is_empty() {
         println!("If it were scheduled now, the nodes would score as follows:\n");
     }
     print_nodes(&pod, &report);
@@ -77,64 +78,43 @@ pub async fn run(args: Args) -> Result<()> {
 
 /// The warning events of a pod; empty if the user may not read them.
 async fn events(objects: &ObjectClient, pod: &Value) -> Vec<Value> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (namespace, uid) = (
-        text(&pod["metadata"]["namespace"]),
-        text(&pod["metadata"]["uid"]),
-    );
+    let namespace = text(&pod["metadata"]["namespace"]);
+    let uid = text(&pod["metadata"]["uid"]);
     let selector = format!("fieldSelector=type%3DWarning,involvedObject.uid%3D{uid}");
     let path = format!("/api/v1/namespaces/{namespace}/events?{selector}");
     let list = objects.get(&path).await.ok().flatten().unwrap_or_default();
-    list["items"].as_array().cloned().unwrap_or_default()
-}
-
-fn has_node(pod: &Value) -> bool {
-    let node = pod["spec"]["nodeName"].as_str();
-    node.is_some_and(|name| !name.is_empty())
+    items(&list["items"]).to_vec()
 }
 
 /// A one-line summary of the pod's scheduling state.
 fn summary(pod: &Value) -> String {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let name = format!(
-        "{}/{}",
-        text(&pod["metadata"]["namespace"]),
-        text(&pod["metadata"]["name"])
-    );
-    if let Some(node) = pod["spec"]["nodeName"].as_str().filter(|it| !it.is_empty()) {
-        let ready = if pod_problems::is_ready(pod) {
-            " and ready"
-        } else {
-            ""
-        };
-        return format!("{name} is on {node}{ready}.");
+    let metadata = &pod["metadata"];
+    let (namespace, name) = (text(&metadata["namespace"]), text(&metadata["name"]));
+    let name = format!("{namespace}/{name}");
+    match text(&pod["spec"]["nodeName"]) {
+        "" => {}
+        node if pod_problems::is_ready(pod) => return format!("{name} is on {node} and ready."),
+        node => return format!("{name} is on {node}."),
     }
     let scheduler = text(&pod["spec"]["schedulerName"]);
-    if !matches!(scheduler.as_str(), "" | "default-scheduler") {
+    if !matches!(scheduler, "" | "default-scheduler") {
         return format!(
             "{name} uses the scheduler or profile {scheduler:?}, and stays pending if there is none with that name. \
              With the default profile:"
         );
     }
-    let gates: Vec<_> = pod["spec"]["schedulingGates"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .map(|gate| text(&gate["name"]))
-        .collect();
+    let gates = items(&pod["spec"]["schedulingGates"]).iter();
+    let gates: Vec<_> = gates.map(|gate| text(&gate["name"])).collect();
     if !gates.is_empty() {
         let gates = gates.join(", ");
         return format!("{name} is blocked by scheduling gates: {gates}");
     }
     let nominated = text(&pod["status"]["nominatedNodeName"]);
-    let message = pod["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    let message = items(&pod["status"]["conditions"])
+        .iter()
         .find(|condition| condition["type"] == "PodScheduled")
-        .map(|condition| text(&condition["message"]))
-        .unwrap_or_default();
-    match (nominated.as_str(), message.as_str()) {
+        .map_or("", |condition| text(&condition["message"]));
+    match (nominated, message) {
         ("", "") => format!("{name} is waiting for a node."),
         ("", message) => format!("{name} is waiting for a node: {message}"),
         (node, message) => format!("{name} is waiting for preemption on {node}: {message}"),
@@ -142,7 +122,7 @@ fn summary(pod: &Value) -> String {
 }
 
 fn print_nodes(pod: &Value, report: &Report) {
-    let current_node = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+    let current_node = text(&pod["spec"]["nodeName"]);
     let mut rows = Vec::new();
     let mut nodes: Vec<&NodeReport> = report.nodes.iter().collect();
     nodes.sort_by_key(|node| (!node.refusals.is_empty(), std::cmp::Reverse(node.total())));
@@ -157,14 +137,8 @@ fn print_nodes(pod: &Value, report: &Report) {
                 .map(|(plugin, score)| format!("{plugin} {score}"))
                 .collect::<Vec<_>>()
                 .join(", ");
-            let total = node.total().to_string();
-            rows.push(vec![
-                name.clone(),
-                "yes".into(),
-                total,
-                scores,
-                String::new(),
-            ]);
+            let (name, total) = (name.clone(), node.total().to_string());
+            rows.push(vec![name, "yes".into(), total, scores, String::new()]);
         }
         for (idx, refusal) in node.refusals.iter().enumerate() {
             let (name, no) = match idx {

@@ -46,10 +46,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 fn merge(args: Args) -> Result<GatewayConfig> {
-    let mut config = match &args.config {
-        Some(path) => kontiki_config::load(path)?,
-        None => GatewayConfig::default(),
-    };
+    let mut config: GatewayConfig = daemon::load_config(args.config.as_deref())?;
     macro_rules! set {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }

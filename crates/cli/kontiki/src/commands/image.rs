@@ -4,7 +4,6 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use clap::Subcommand;
 use futures::TryStreamExt as _;
-use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_local::images::{LocalImage, copy_to_nodes, engine, node_names};
 use kontiki_runtime::Runtime as _;
@@ -56,7 +55,7 @@ async fn sample() -> Result<()> {
 }
 
 async fn load(args: Load) -> Result<()> {
-    let client = ApiClient::new(&args.kubeconfig.load_with_failover().await?)?;
+    let client = args.kubeconfig.api_client().await?;
     let nodes = if args.nodes.is_empty() {
         node_names(&client).await?
     } else {

@@ -71,14 +71,11 @@ pub async fn run(args: Args) -> Result<()> {
     if let Action::Recover(args) = args.action {
         return recover::run(args).await;
     }
-    let client_config = args.kubeconfig.load_with_failover().await?;
-    let mut cluster = grpc::cluster(&client_config).await?;
+    let mut cluster = args.kubeconfig.cluster_client().await?;
     match args.action {
         Action::List { json } => {
-            let status = cluster
-                .get_status(GetStatusRequest {})
-                .await
-                .map_err(grpc::status_error)?;
+            let status = cluster.get_status(GetStatusRequest {}).await;
+            let status = status.map_err(grpc::status_error)?;
             let free = free_space::read(status.metadata());
             let members = status.into_inner().members;
             if json {
@@ -102,36 +99,22 @@ pub async fn run(args: Args) -> Result<()> {
                 learner_only: learner,
             };
             println!("waiting for replica {id} to catch up ...");
-            cluster
-                .add_member(request)
-                .await
-                .map_err(grpc::status_error)?;
-            println!(
-                "replica {id} is a {}",
-                if learner { "learner" } else { "voter" }
-            );
+            grpc::call(cluster.add_member(request)).await?;
+            let role = if learner { "learner" } else { "voter" };
+            println!("replica {id} is a {role}");
         }
         Action::Promote { id } => {
-            cluster
-                .promote_member(PromoteMemberRequest { id })
-                .await
-                .map_err(grpc::status_error)?;
+            grpc::call(cluster.promote_member(PromoteMemberRequest { id })).await?;
             println!("replica {id} is a voter");
         }
         Action::Remove { id } => {
-            cluster
-                .remove_member(RemoveMemberRequest { id })
-                .await
-                .map_err(grpc::status_error)?;
+            grpc::call(cluster.remove_member(RemoveMemberRequest { id })).await?;
             println!("replica {id} was removed; its process can be stopped");
         }
         Action::Transfer { id } => {
             let request = TransferLeadershipRequest { id };
-            let response = cluster
-                .transfer_leadership(request)
-                .await
-                .map_err(grpc::status_error)?;
-            println!("replica {} is the leader", response.into_inner().leader_id);
+            let response = grpc::call(cluster.transfer_leadership(request)).await?;
+            println!("replica {} is the leader", response.leader_id);
         }
         Action::Recover(_) => {}
     }
@@ -193,10 +176,8 @@ fn size(bytes: &u64) -> String {
 /// The number of voters, and how many more of them may fail.
 pub fn quorum(members: &[Member]) -> String {
     let voters = members.iter().filter(|member| member.voter);
-    let (n_voters, n_up) = (
-        voters.clone().count(),
-        voters.filter(|member| !member.away).count(),
-    );
+    let n_voters = voters.clone().count();
+    let n_up = voters.filter(|member| !member.away).count();
     let quorum = n_voters / 2 + 1;
     let margin = match n_up.checked_sub(quorum) {
         None => format!("no quorum: writes need {quorum} voters"),

@@ -86,10 +86,8 @@ async fn plan(args: &Args) -> Result<bool> {
     print(&changes, &forecast);
     println!("\nIndex {index}");
     if changed {
-        println!(
-            "To apply exactly this plan: {}",
-            apply_command(args, &index)?
-        );
+        let command = apply_command(args, &index)?;
+        println!("To apply exactly this plan: {command}");
     }
     Ok(changed)
 }
@@ -129,22 +127,16 @@ fn print(changes: &[Change], forecast: &Forecast) {
             );
         }
     }
-    if !forecast.placements.is_empty() {
-        println!("\nNew pods");
+    print_section("New pods", &forecast.placements);
+    print_section("Pods that would be preempted", &forecast.preempted);
+    print_section("Rejected by quota", &forecast.rejected);
+}
+
+fn print_section(title: &str, lines: &[impl std::fmt::Display]) {
+    if !lines.is_empty() {
+        println!("\n{title}");
     }
-    for placement in &forecast.placements {
-        println!("  {placement}");
-    }
-    if !forecast.preempted.is_empty() {
-        println!("\nPods that would be preempted");
-    }
-    for victim in &forecast.preempted {
-        println!("  {victim}");
-    }
-    if !forecast.rejected.is_empty() {
-        println!("\nRejected by quota");
-    }
-    for rejected in &forecast.rejected {
-        println!("  {rejected}");
+    for line in lines {
+        println!("  {line}");
     }
 }

@@ -102,24 +102,12 @@ fn with_salvage_advice(
 }
 
 fn merge(args: Args) -> Result<ServerConfig> {
-    let mut config = match &args.config {
-        Some(path) => kontiki_config::load(path)?,
-        None => ServerConfig::default(),
-    };
+    let mut config: ServerConfig = daemon::load_config(args.config.as_deref())?;
     macro_rules! set {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
-    set!(
-        name,
-        data_dir,
-        listen,
-        peer_listen,
-        advertise,
-        advertise_peer,
-        cluster_cidr,
-        service_cidr,
-        log
-    );
+    set!(name, data_dir, listen, peer_listen, log);
+    set!(advertise, advertise_peer, cluster_cidr, service_cidr);
     config.virtual_ip = args.virtual_ip.or(config.virtual_ip);
     config.control_plane_endpoint = args
         .control_plane_endpoint

@@ -99,10 +99,8 @@ async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> 
         bail!("this command saves to a file; for S3, add a [backup] table to the replicas' config");
     }
     if keep.is_some() && !is_dir {
-        bail!(
-            "--keep needs a directory, but {} is not one",
-            target.display()
-        );
+        let target = target.display();
+        bail!("--keep needs a directory, but {target} is not one");
     }
     let client_config = kubeconfig.load_with_failover().await?;
     let mut progress = Progress::default();
@@ -136,8 +134,7 @@ async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> 
 
 /// Downloads a snapshot into a file, and verifies it.
 async fn receive(mut cluster: grpc::Cluster, file: &mut NamedTempFile) -> Result<usize> {
-    let response = cluster.save_snapshot(SaveSnapshotRequest {}).await;
-    let mut stream = response.map_err(grpc::status_error)?.into_inner();
+    let mut stream = grpc::call(cluster.save_snapshot(SaveSnapshotRequest {})).await?;
     let mut size_bytes = 0;
     while let Some(chunk) = stream.message().await.map_err(grpc::status_error)? {
         size_bytes += chunk.data.len();
@@ -164,9 +161,7 @@ fn status(snapshot: &LocalSnapshot, as_json: bool) -> Result<()> {
         }));
         return Ok(());
     }
-    let created = chrono::DateTime::from_timestamp_millis(summary.created_unix_ms as i64)
-        .map(|time| time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
-        .unwrap_or_default();
+    let created = kontiki_apimachinery::time::rfc3339(summary.created_unix_ms / 1000 * 1000);
     println!("{location} is intact");
     println!(
         "cluster {}, revision {}, saved {created}",
@@ -281,14 +276,12 @@ fn create_data_dir(
 ) -> Result<(offline::Summary, bool)> {
     let (summary, keys) = offline::restore(file, &to.join(STORE), cluster_id, member)?;
     save_keys(&to.join(PKI), &keys)?;
-    kontiki_config::save(
-        &to.join(IDENTITY),
-        &Identity {
-            cluster_id: cluster_id.to_owned(),
-            replica_id: member.id,
-            joined: false,
-        },
-    )?;
+    let identity = Identity {
+        cluster_id: cluster_id.to_owned(),
+        replica_id: member.id,
+        joined: false,
+    };
+    kontiki_config::save(&to.join(IDENTITY), &identity)?;
     Ok((summary, !keys.is_empty()))
 }
 

@@ -24,10 +24,8 @@ pub async fn run(args: Args) -> Result<()> {
     let (client_config, replicas) = args.kubeconfig.find_replica().await?;
     let virtual_ip = replicas.as_ref().and_then(virtual_ip);
     let mut cluster = grpc::cluster(&client_config).await?;
-    let status = cluster
-        .get_status(GetStatusRequest {})
-        .await
-        .map_err(grpc::status_error)?;
+    let status = cluster.get_status(GetStatusRequest {}).await;
+    let status = status.map_err(grpc::status_error)?;
     let free = kontiki_grpc::free_space::read(status.metadata());
     let status = status.into_inner();
     let backup = BackupStatus::get(&client_config).await?;

@@ -48,24 +48,17 @@ pub async fn run(args: Args) -> Result<()> {
     let mut cluster = grpc::cluster(&client_config).await?;
     match args.action {
         Action::Create { role, ttl, json } => {
-            let ttl_s = parse_ttl_s(&ttl)?;
+            let (role, ttl_s) = (role.as_str(), parse_ttl_s(&ttl)?);
             let request = CreateTokenRequest {
-                role: role.clone(),
+                role: role.to_owned(),
                 ttl_s,
             };
-            let token = cluster
-                .create_token(request)
-                .await
-                .map_err(grpc::status_error)?;
-            let token = token.into_inner().token;
+            let token = grpc::call(cluster.create_token(request)).await?.token;
             if json {
                 output::json(&json!({ "token": token, "role": role }));
                 return Ok(());
             }
-            let command = match role.as_str() {
-                "node" => "agent",
-                other => other,
-            };
+            let command = if role == "node" { "agent" } else { role };
             let endpoint = client_config.endpoint();
             println!("{token}\n\nOn the machine that joins:");
             // The token goes into a file, because any user can read the arguments of a process.
@@ -78,11 +71,8 @@ pub async fn run(args: Args) -> Result<()> {
             }
         }
         Action::List { json } => {
-            let tokens = cluster
-                .list_tokens(ListTokensRequest {})
-                .await
-                .map_err(grpc::status_error)?;
-            let tokens = tokens.into_inner().tokens;
+            let response = grpc::call(cluster.list_tokens(ListTokensRequest {})).await?;
+            let tokens = response.tokens;
             if json {
                 let row = |token: &kontiki_proto::cluster::Token| json!({ "id": token.id, "role": token.role, "expires": token.expires_unix_s });
                 output::json(&tokens.iter().map(row).collect());
@@ -96,10 +86,7 @@ pub async fn run(args: Args) -> Result<()> {
         }
         Action::Delete { id } => {
             let request = DeleteTokenRequest { id: id.clone() };
-            cluster
-                .delete_token(request)
-                .await
-                .map_err(grpc::status_error)?;
+            grpc::call(cluster.delete_token(request)).await?;
             println!("token {id} was deleted");
         }
     }
@@ -107,8 +94,8 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 fn expiry(unix_s: i64) -> String {
-    match chrono::DateTime::from_timestamp(unix_s, 0) {
-        Some(time) if unix_s > 0 => time.to_rfc3339_opts(chrono::SecondsFormat::Secs, true),
+    match unix_s {
+        1.. => kontiki_pki::date(unix_s),
         _ => "never".into(),
     }
 }

@@ -24,10 +24,7 @@ pub struct Args {
 
 pub async fn run(args: Args) -> Result<()> {
     let (objects, object_ref, history) = args.target.read().await?;
-    let (current, older) = history
-        .versions
-        .split_last()
-        .expect("an empty history is an error");
+    let (current, older) = history.current_and_older();
     let restored = match args.to {
         Some(revision) => history.at(revision)?,
         // The deletion event carries the object's last state.
@@ -37,31 +34,21 @@ pub async fn run(args: Args) -> Result<()> {
     let query = if args.dry_run { "&dryRun=All" } else { "" };
     let query = format!("?fieldManager={MANAGER}{query}");
     let source_revision = restored.revision;
-    let (response, outcome) = match (current.change, restored.change) {
+    let (method, path, object, outcome) = match (current.change, restored.change) {
         (ChangeType::Deleted, _) => {
-            let path = object_ref.resource.path(&object_ref.namespace, "");
-            let object = recreated(restored);
-            (
-                objects
-                    .send("POST", &(path + &query), Some(&object))
-                    .await?,
-                "recreated",
-            )
+            let collection = object_ref.resource.path(&object_ref.namespace, "");
+            ("POST", collection, recreated(restored), "recreated")
         }
-        (_, ChangeType::Deleted) => {
-            bail!(
-                "the object was deleted at revision {source_revision}; to delete it again, use `kubectl delete`"
-            )
-        }
+        (_, ChangeType::Deleted) => bail!(
+            "the object was deleted at revision {source_revision}; to delete it again, use `kubectl delete`"
+        ),
         _ => {
-            let path = object_ref.path();
             let object = reverted(current, restored);
-            (
-                objects.send("PUT", &(path + &query), Some(&object)).await?,
-                "restored",
-            )
+            ("PUT", object_ref.path(), object, "restored")
         }
     };
+    let path = path + &query;
+    let response = objects.send(method, &path, Some(&object)).await?;
     let written = secrets::mask_error(response.json(), &restored.object)?;
     let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
     match written["metadata"]["resourceVersion"].as_str() {
@@ -85,10 +72,8 @@ fn reverted(current: &Version, restored: &Version) -> Value {
         object["metadata"][field] = current.object["metadata"][field].clone();
     }
     // Annotations that controllers own keep their current values.
-    let (all, content) = (
-        &current.object["metadata"]["annotations"],
-        current.content(),
-    );
+    let all = &current.object["metadata"]["annotations"];
+    let content = current.content();
     for (name, value) in all.as_object().into_iter().flatten() {
         if content["metadata"]["annotations"][name].is_null() {
             object["metadata"]["annotations"][name] = value.clone();

@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::api::ApiClient;
+use kontiki_client::json::{text, true_condition};
 use kontiki_client::kubeconfig;
 use kontiki_io::files;
 use kontiki_io::output::Progress;
@@ -18,6 +19,7 @@ use kontiki_local::settings::{Settings, check_free, loopback};
 use kontiki_local::{configs, docker, process};
 use kontiki_server::process::shutdown_signal;
 use serde_json::Value;
+use tokio::time::timeout;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -56,11 +58,8 @@ const MAX_PORT: i64 = 65_400;
 
 /// Creates the files, starts the processes, waits until the cluster is ready, and prints what to do next.
 pub async fn run(args: Args) -> Result<()> {
-    let data_dir = args
-        .data_dir
-        .clone()
-        .unwrap_or_else(files::default_data_dir);
-    let layout = Layout::new(&data_dir);
+    let data_dir = args.data_dir.clone();
+    let layout = Layout::new(&data_dir.unwrap_or_else(files::default_data_dir));
     // Checked before anything is created, so that nothing is left behind if nodes are not possible.
     if will_have_nodes(&args, &layout)? {
         super::agent::check_root()
@@ -140,17 +139,12 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     configs::remove_unfinished(layout)?;
     let cluster_id = kontiki_pki::random_hex(8);
     let (servers, nodes) = (args.servers.unwrap_or(3), args.nodes.unwrap_or(1));
-    let settings = Settings::choose(
-        cluster_id,
-        servers,
-        nodes,
-        args.port.unwrap_or(DEFAULT_PORT),
-    )?;
-    Ok(if args.ipv6 {
-        settings.with_ipv6()
-    } else {
-        settings
-    })
+    let port = args.port.unwrap_or(DEFAULT_PORT);
+    let mut settings = Settings::choose(cluster_id, servers, nodes, port)?;
+    if args.ipv6 {
+        settings = settings.with_ipv6();
+    }
+    Ok(settings)
 }
 
 /// The settings of an existing cluster. Only the number of nodes can be increased.
@@ -158,26 +152,16 @@ fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     Process::adopt_orphans(layout)?;
     let mut settings: Settings = kontiki_config::load(&layout.settings())?;
     let (servers, nodes, port) = (settings.servers, settings.nodes, settings.port);
-    let differences = [
-        (
-            args.servers.is_some_and(|requested| requested != servers),
-            format!("{servers} replicas"),
-        ),
-        (
-            args.nodes.is_some_and(|requested| requested < nodes),
-            format!("{nodes} nodes, which cannot be reduced"),
-        ),
-        (
-            args.port
-                .is_some_and(|requested| ![0, port].contains(&requested)),
-            format!("port {port}"),
-        ),
-        (
-            args.ipv6 && !settings.cluster_cidr.contains(','),
-            "no IPv6".to_owned(),
-        ),
-    ];
-    if let Some((_, has)) = differences.iter().find(|(differs, _)| *differs) {
+    let difference = if args.servers.is_some_and(|it| it != servers) {
+        Some(format!("{servers} replicas"))
+    } else if args.nodes.is_some_and(|it| it < nodes) {
+        Some(format!("{nodes} nodes, which cannot be reduced"))
+    } else if args.port.is_some_and(|it| it != 0 && it != port) {
+        Some(format!("port {port}"))
+    } else {
+        (args.ipv6 && !settings.cluster_cidr.contains(',')).then(|| "no IPv6".to_owned())
+    };
+    if let Some(has) = difference {
         bail!(
             "the cluster in {} has {has}; delete it with `kontiki down --purge` first, or choose another --data-dir",
             layout.dir().display()
@@ -283,16 +267,9 @@ async fn are_ready(client: &ApiClient, nodes: &[(String, String)]) -> Result<boo
 }
 
 fn is_ready(node: &Value, heartbeat_since: &str) -> bool {
-    let conditions = node["status"]["conditions"].as_array();
-    let ready = conditions
-        .into_iter()
-        .flatten()
-        .find(|condition| condition["type"] == "Ready" && condition["status"] == "True");
     // Times in the same format can be compared as strings.
-    ready.is_some_and(|ready| {
-        let heartbeat = ready["lastHeartbeatTime"].as_str();
-        heartbeat.unwrap_or_default() >= heartbeat_since
-    })
+    true_condition(node, "Ready")
+        .is_some_and(|it| text(&it["lastHeartbeatTime"]) >= heartbeat_since)
 }
 
 /// Polls until `check` succeeds. Fails if a process exits or the timeout expires.
@@ -301,19 +278,14 @@ where
     F: Future<Output = Option<()>>,
 {
     let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
-    while !matches!(
-        tokio::time::timeout(CHECK_TIMEOUT, check()).await,
-        Ok(Some(()))
-    ) {
+    while timeout(CHECK_TIMEOUT, check()).await != Ok(Some(())) {
         process::reap();
         for process in processes {
             process.check_running()?;
         }
         if tokio::time::Instant::now() > deadline {
-            bail!(
-                "{what} did not become ready in {} s; see the logs",
-                READY_TIMEOUT.as_secs()
-            );
+            let seconds = READY_TIMEOUT.as_secs();
+            bail!("{what} did not become ready in {seconds} s; see the logs");
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -2,7 +2,6 @@
 //! scripts use it to check whether Kontiki is installed.
 
 use anyhow::Result;
-use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output;
 use kontiki_rest::Build;
@@ -42,8 +41,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 async fn server_version(kubeconfig: &KubeconfigArgs) -> Result<Value> {
-    let client = ApiClient::new(&kubeconfig.load_with_failover().await?)?;
-    client.get("/version").await?.json()
+    kubeconfig.api_client().await?.get("/version").await?.json()
 }
 
 /// The server's version with its abbreviated commit, formatted like `CLIENT`.

@@ -79,12 +79,8 @@ impl LogFile {
         // Newest first.
         backups.sort_unstable();
         backups.reverse();
+        let (max_backups, max_age_days) = (self.rotation.max_backups, self.rotation.max_age_days);
         for (idx, (rotated_ms, backup)) in backups.iter().enumerate() {
-            let Rotation {
-                max_backups,
-                max_age_days,
-                ..
-            } = self.rotation;
             let is_old = max_age_days > 0 && rotated_ms + max_age_days * DAY_MS < now_ms;
             if (max_backups > 0 && idx >= max_backups) || is_old {
                 fs::remove_file(backup)
@@ -95,16 +91,12 @@ impl LogFile {
     }
 
     fn parts(&self) -> (String, String) {
-        let text = |part: Option<&std::ffi::OsStr>| {
-            part.map_or_else(String::new, |part| part.to_string_lossy().into_owned())
+        let stem = self.path.file_stem().unwrap_or_default();
+        let suffix = match self.path.extension().filter(|it| !it.is_empty()) {
+            Some(extension) => format!(".{}", extension.display()),
+            None => String::new(),
         };
-        let suffix = text(self.path.extension());
-        let suffix = if suffix.is_empty() {
-            suffix
-        } else {
-            format!(".{suffix}")
-        };
-        (text(self.path.file_stem()), suffix)
+        (stem.display().to_string(), suffix)
     }
 
     /// The rotated files, with their times.

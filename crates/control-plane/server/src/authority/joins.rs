@@ -7,8 +7,8 @@ mod renew;
 mod rotate;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -22,6 +22,7 @@ use kontiki_apiserver::{
 };
 use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Reason, Status};
+use kontiki_client::json::items;
 use kontiki_config::ServerConfig;
 use kontiki_consensus::Consensus;
 use kontiki_grpc::{
@@ -36,7 +37,8 @@ use kontiki_replication::Member;
 use serde_json::{Value, json};
 
 use self::names::ValidToken;
-use super::Authorities;
+use super::{Authorities, lock};
+use crate::address::is_loopback;
 
 const NAMESPACE: &str = "kube-system";
 const SECRET_TYPE: &str = "kontiki.io/join-token";
@@ -93,29 +95,14 @@ impl JoinService {
         (self.api.options().clock.unix_ms() / 1000) as i64
     }
 
-    async fn create(&self, resource: &str, object: Value) -> Result<(), Status> {
-        let target = target(resource, "")?;
-        let options = WriteOptions::default();
-        self.api
-            .create(&context(), &target, object.into(), &options)
-            .await
-            .map(|_| ())
-    }
-
     /// Checks that a token exists, has the right secret and role, and has not expired.
     async fn admit(&self, text: &str, role: Role) -> Result<ValidToken, Status> {
-        let invalid = || {
-            Status::new(
-                Reason::Unauthorized,
-                "the join token is not valid for this cluster and role, or has been deleted",
-            )
-        };
+        let reason = "the join token is not valid for this cluster and role, or has been deleted";
+        let invalid = || Status::new(Reason::Unauthorized, reason);
         let token = Token::parse(text).map_err(|_| invalid())?;
         let target = target(SECRETS, &format!("{SECRET_PREFIX}{}", token.id))?;
-        let stored = self
-            .api
-            .get(&context(), &target, &GetOptions::default())
-            .await;
+        let (context, options) = (context(), GetOptions::default());
+        let stored = self.api.get(&context, &target, &options).await;
         let (stored, created) = match stored {
             Ok(Answer::Object(object)) => (object.value(), object.created),
             Ok(Answer::Rendered(_)) => return Err(invalid()),
@@ -141,23 +128,13 @@ impl JoinService {
 
     async fn node(&self, request: JoinNode) -> Result<ClientIdentity, Status> {
         let token = self.admit(&request.token, Role::Node).await?;
-        let name = &request.node_name;
-        let bad = |reason: String| Status::bad_request(format!("node name \"{name}\": {reason}"));
-        if let Some(reason) = dns1123_subdomain(name).into_iter().next() {
-            return Err(bad(reason));
-        }
+        check_name("node", &request.node_name)?;
         self.claim_node_name(&request, &token).await
     }
 
     async fn gateway(&self, request: JoinGateway) -> Result<ClientIdentity, Status> {
         let token = self.admit(&request.token, Role::Gateway).await?;
-        let problem = dns1123_subdomain(&request.name).into_iter().next();
-        if let Some(reason) = problem {
-            let name = &request.name;
-            return Err(Status::bad_request(format!(
-                "gateway name \"{name}\": {reason}"
-            )));
-        }
+        check_name("gateway", &request.name)?;
         for host in &request.hosts {
             check_host(host, &self.service_ip)
                 .map_err(|reason| Status::bad_request(format!("host \"{host}\": {reason}")))?;
@@ -169,7 +146,7 @@ impl JoinService {
     }
 
     fn gateways(&self) -> MutexGuard<'_, BTreeMap<String, GatewayPoll>> {
-        self.gateways.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.gateways)
     }
 
     /// Signs a certificate request, and returns it with everything else that the joining machine needs.
@@ -180,14 +157,11 @@ impl JoinService {
     }
 
     fn identity(&self, certificate_pem: String) -> ClientIdentity {
-        let members = self.consensus.members();
+        let members = self.consensus.members().into_iter();
         ClientIdentity {
             certificate_pem,
             ca_pem: self.authorities.current().api.cert_pem().to_owned(),
-            server_endpoints: members
-                .into_iter()
-                .map(|member| member.api_endpoint)
-                .collect(),
+            server_endpoints: members.map(|member| member.api_endpoint).collect(),
         }
     }
 
@@ -214,16 +188,10 @@ impl JoinService {
         ttl: Option<Duration>,
     ) -> Result<(String, TokenInfo), Status> {
         if self.tokens().await?.len() as u64 >= MAX_TOKENS {
-            return Err(Status::new(
-                Reason::TooManyRequests,
-                "too many join tokens; delete some",
-            ));
+            let reason = "too many join tokens; delete some";
+            return Err(Status::new(Reason::TooManyRequests, reason));
         }
-        let digest = self
-            .authorities
-            .pinned_digest()
-            .map_err(|error| Status::internal(format!("{error:#}")))?;
-        let token = Token::generate(digest);
+        let token = Token::generate(self.authorities.pinned_digest().map_err(internal)?);
         let expires_unix_s = ttl.map(|ttl| self.now_unix_s() + ttl.as_secs() as i64);
         let text = |text: &str| STANDARD.encode(text);
         let secret = json!({
@@ -236,15 +204,15 @@ impl JoinService {
                 "expires": text(&expires_unix_s.unwrap_or(0).to_string()),
             },
         });
-        self.create(SECRETS, secret).await?;
-        Ok((
-            token.to_string(),
-            TokenInfo {
-                id: token.id,
-                role,
-                expires_unix_s,
-            },
-        ))
+        let (context, target, options) = (context(), target(SECRETS, "")?, WriteOptions::default());
+        let created = self.api.create(&context, &target, secret.into(), &options);
+        created.await?;
+        let info = TokenInfo {
+            id: token.id.clone(),
+            role,
+            expires_unix_s,
+        };
+        Ok((token.to_string(), info))
     }
 
     async fn tokens(&self) -> Result<Vec<TokenInfo>, Status> {
@@ -254,19 +222,15 @@ impl JoinService {
             ..ListOptions::default()
         };
         let page = self.api.list(&context(), &target, &options).await?;
-        Ok(page
-            .items
-            .iter()
-            .filter_map(|object| info(&object.value()))
-            .collect())
+        let tokens = page.items.iter().filter_map(|it| info(&it.value()));
+        Ok(tokens.collect())
     }
 
     async fn remove_token(&self, id: &str) -> Result<(), Status> {
         let target = target(SECRETS, &format!("{SECRET_PREFIX}{id}"))?;
-        self.api
-            .delete(&context(), &target, &DeleteOptions::default())
-            .await
-            .map(|_| ())
+        let options = DeleteOptions::default();
+        self.api.delete(&context(), &target, &options).await?;
+        Ok(())
     }
 }
 
@@ -353,10 +317,6 @@ impl JoinAuthority for JoinService {
 
 /// Rejects a replica from another machine while a member advertises a loopback address, which it could not reach.
 fn check_peers(members: &[Member], joining: &str) -> Result<(), Status> {
-    let is_loopback = |endpoint: &str| {
-        let address = endpoint.parse::<SocketAddr>();
-        address.is_ok_and(|address| address.ip().is_loopback())
-    };
     let mut members = members.iter();
     match members.find(|member| is_loopback(&member.peer_endpoint)) {
         Some(member) if !is_loopback(joining) => Err(Status::bad_request(format!(
@@ -368,12 +328,15 @@ fn check_peers(members: &[Member], joining: &str) -> Result<(), Status> {
     }
 }
 
+fn check_name(kind: &str, name: &str) -> Result<(), Status> {
+    let invalid = |reason| Status::bad_request(format!("{kind} name \"{name}\": {reason}"));
+    let problem = dns1123_subdomain(name).into_iter().next();
+    problem.map(invalid).map_or(Ok(()), Err)
+}
+
 /// Whether a node sends heartbeats. The node controller sets `Ready` to `Unknown` on those that do not.
 fn is_alive(node: &Value) -> bool {
-    let mut conditions = node["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten();
+    let mut conditions = items(&node["status"]["conditions"]).iter();
     conditions.any(|condition| condition["type"] == "Ready" && condition["status"] != "Unknown")
 }
 
@@ -422,6 +385,10 @@ fn target(resource: &str, name: &str) -> Result<Target, Status> {
 
 fn bad_request(error: anyhow::Error) -> Status {
     Status::bad_request(format!("{error:#}"))
+}
+
+pub(super) fn internal(error: anyhow::Error) -> Status {
+    Status::internal(format!("{error:#}"))
 }
 
 fn field(secret: &Value, key: &str) -> Option<String> {

@@ -22,7 +22,7 @@ pub async fn advance(
         None => Rotation::begin(files, replaces_token_key),
         Some(last) => last.next(files, replaces_token_key),
     }
-    .map_err(|error| Status::internal(format!("{error:#}")))?;
+    .map_err(super::joins::internal)?;
     propose(consensus, &snapshot, &next).await?;
     Ok(next.step)
 }
@@ -33,24 +33,17 @@ pub async fn propose(
     snapshot: &Snapshot,
     next: &Rotation,
 ) -> Result<(), Status> {
-    let read_at = snapshot
-        .find(CONFIGURATION, "", NAME)
-        .map(|stored| stored.revision);
+    let stored = snapshot.find(CONFIGURATION, "", NAME);
+    let read_at = stored.map(|stored| stored.revision);
     let proposal = setting::proposal(NAME, read_at, Header::default(), next);
-    let results = consensus
-        .propose(proposal, Lane::System)
-        .await
-        .map_err(|error| {
-            Status::new(
-                Reason::ServiceUnavailable,
-                format!("failed to store the rotation step: {error}"),
-            )
-        })?;
+    let results = consensus.propose(proposal, Lane::System).await;
+    let results = results.map_err(|error| {
+        let reason = format!("failed to store the rotation step: {error}");
+        Status::new(Reason::ServiceUnavailable, reason)
+    })?;
     if !results.iter().all(OpResult::is_done) {
-        return Err(Status::new(
-            Reason::Conflict,
-            "another rotation step was taken at the same time",
-        ));
+        let reason = "another rotation step was taken at the same time";
+        return Err(Status::new(Reason::Conflict, reason));
     }
     Ok(())
 }

@@ -15,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
 use super::{Authorities, rotation};
+use crate::setting;
 
 /// How often dates are checked.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -31,12 +32,7 @@ impl Authorities {
     }
 
     async fn enforce_revocations(&self, consensus: &Consensus) {
-        let changed = Arc::new(Notify::new());
-        let waker = Arc::clone(&changed);
-        let _subscription = consensus.store().subscribe(
-            &Interest::resource(RESOURCE),
-            Arc::new(move || waker.notify_one()),
-        );
+        let (changed, _subscription) = setting::watch(consensus, RESOURCE);
         loop {
             let snapshot = consensus.store().snapshot();
             let connections = self.clients.connections();
@@ -63,10 +59,8 @@ impl Authorities {
             return Ok(());
         }
         let subject = Subject::admin().issued_at(snapshot.revision());
-        self.current()
-            .api
-            .issue(&subject)?
-            .save(&self.dir, "admin")?;
+        let admin = self.current().api.issue(&subject)?;
+        admin.save(&self.dir, "admin")?;
         tracing::info!("the administrator's certificate was revoked; writing a new kubeconfig");
         self.write_kubeconfig()
     }

@@ -26,13 +26,15 @@ impl Recipients {
                 continue;
             }
             // The message does not quote the entry, which may be the private key by mistake.
-            let post_quantum = key.parse::<age::pq::Recipient>();
-            recipients.0.push(Arc::new(post_quantum.map_err(|_| {
-                anyhow!(
+            let post_quantum = key.parse::<age::pq::Recipient>().ok();
+            let invalid = || {
+                format!(
                     "entry {} is not a public key of age-keygen (age1...)",
                     idx + 1
                 )
-            })?));
+            };
+            let post_quantum = post_quantum.with_context(invalid)?;
+            recipients.0.push(Arc::new(post_quantum));
         }
         // age refuses some combinations of keys.
         recipients.write(std::iter::empty(), io::sink())?;

@@ -21,13 +21,8 @@ pub(super) struct Folder(pub(super) PathBuf);
 
 impl Folder {
     pub(super) async fn put(&self, name: &BackupName, content: Content) -> Result<u64> {
-        with_timeout(
-            fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&self.0),
-        )
-        .await?;
+        let mut builder = fs::DirBuilder::new();
+        with_timeout(builder.recursive(true).mode(0o700).create(&self.0)).await?;
         self.remove_leftovers(name).await?;
         let partial = self.0.join(format!("{name}{PARTIAL}"));
         let written = write(&partial, content).await;

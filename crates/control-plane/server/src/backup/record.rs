@@ -55,15 +55,11 @@ impl Record {
     /// The record in this replica's state, which may lag.
     pub(super) fn read(consensus: &Consensus) -> Self {
         let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
+        let report = |error: &_| tracing::error!(%error, "failed to decode the backup record");
         let record = stored
             .as_ref()
-            .and_then(|stored| {
-                serde_json::from_slice::<Self>(&stored.bytes())
-                    .inspect_err(
-                        |error| tracing::error!(%error, "failed to decode the backup record"),
-                    )
-                    .ok()
-            })
+            .map(|stored| serde_json::from_slice::<Self>(&stored.bytes()))
+            .and_then(|decoded| decoded.inspect_err(report).ok())
             .filter(|record| record.cluster_id == consensus.cluster_id());
         Self {
             revision: stored.map(|stored| stored.revision),

@@ -126,11 +126,8 @@ impl S3 {
             let upload = bucket.upload_part(credentials, key, number, id);
             let response = session.call(upload, part).await?;
             let etag = response.headers().get(ETAG);
-            etags.push(
-                etag.context("the server sent no ETag")?
-                    .to_str()?
-                    .to_owned(),
-            );
+            let etag = etag.context("the server sent no ETag")?;
+            etags.push(etag.to_str()?.to_owned());
             part = rest.next().await?;
             if part.is_empty() {
                 let etags = etags.iter().map(String::as_str).collect::<Vec<_>>();
@@ -360,14 +357,8 @@ impl Session {
 
     async fn send(&self, request: &SignedRequest) -> Result<Response<Incoming>> {
         let (method, headers) = (request.method.clone(), request.headers.clone());
-        Ok(direct::send(
-            method,
-            &request.url,
-            &self.trust,
-            headers,
-            request.body.clone(),
-        )
-        .await?)
+        let body = request.body.clone();
+        Ok(direct::send(method, &request.url, &self.trust, headers, body).await?)
     }
 }
 

@@ -66,13 +66,8 @@ impl Schedule {
             sleep(WRITE_RETRY_DELAY).await;
         }
         let (replica, holder) = (self.replica.clone(), self.holder.clone());
-        let mut timer = Timer::new(
-            interval,
-            replica,
-            holder,
-            read_and_export(&consensus),
-            &*self.clock,
-        );
+        let record = read_and_export(&consensus);
+        let mut timer = Timer::new(interval, replica, holder, record, &*self.clock);
         let mut could_claim = true;
         loop {
             let record = read_and_export(&consensus);

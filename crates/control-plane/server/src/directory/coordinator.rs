@@ -90,14 +90,9 @@ async fn poll_report(consensus: &Consensus, member: &Member) -> Option<Report> {
 /// Stores the directory, and logs what has changed. Returns whether that has succeeded; if not, the next round tries again.
 async fn write(consensus: &Consensus, term: Term, current: &Directory, next: &Directory) -> bool {
     let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
-    let proposal = crate::setting::proposal(
-        NAME,
-        stored.map(|stored| stored.revision),
-        Header::default(),
-        next,
-    )
-    .fenced(term);
-    if let Err(error) = consensus.propose(proposal, Lane::System).await {
+    let read_at = stored.map(|stored| stored.revision);
+    let proposal = crate::setting::proposal(NAME, read_at, Header::default(), next);
+    if let Err(error) = consensus.propose(proposal.fenced(term), Lane::System).await {
         tracing::debug!(%error, "failed to store the list of serving replicas");
         return false;
     }

@@ -34,8 +34,7 @@ pub async fn run(
 ) -> Result<()> {
     let client_config = kubeconfig.load_with_failover().await?;
     let mut cluster = grpc::cluster(&client_config).await?;
-    let status = cluster.get_status(GetStatusRequest {}).await;
-    let status = status.map_err(grpc::status_error)?.into_inner();
+    let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
     let identity = client_config.identity.as_ref();
     let identity = identity.context("hollow nodes need an administrator's client certificate")?;
     let tls = TlsConfig {
@@ -46,21 +45,15 @@ pub async fn run(
     };
     let step = Duration::from_millis(config.hollow_start_ms.unwrap_or(START_MS));
     let host = Host::new(status.cluster_id, config.node_name.clone(), step);
-    let replicas = Arc::new(ReplicaPicker::new(vec![
-        client_config.endpoint().to_owned(),
-    ]));
+    let endpoint = client_config.endpoint().to_owned();
+    let replicas = Arc::new(ReplicaPicker::new(vec![endpoint]));
     let mut nodes = FuturesUnordered::new();
     for idx in 0..config.hollow {
         if *stopping.borrow() {
             break;
         }
-        let node = node(
-            idx,
-            replicas.clone(),
-            tls.clone(),
-            VERSION.to_owned(),
-            host.clone(),
-        );
+        let (replicas, version) = (replicas.clone(), VERSION.to_owned());
+        let node = node(idx, replicas, tls.clone(), version, host.clone());
         nodes.push(spawn(TaskKind::Agent, Agent::run(node, stopping.clone())));
         if (idx + 1).is_multiple_of(START_BATCH) {
             sleep(PAUSE).await;

@@ -65,9 +65,7 @@ pub async fn revoke(kubeconfig: &KubeconfigArgs, holder: Holder, name: &str) -> 
         );
     }
     let common_name = format!("{}{name}", holder.prefix());
-    let keep_own_key = own_name(kubeconfig)
-        .await?
-        .is_some_and(|own| own == common_name);
+    let keep_own_key = own_name(kubeconfig).await?.as_ref() == Some(&common_name);
     if keep_own_key {
         // Copies of this kubeconfig have the same key.
         super::renew(kubeconfig, KeyChange::Required)
@@ -121,16 +119,13 @@ pub async fn list(kubeconfig: &KubeconfigArgs, as_json: bool) -> Result<()> {
         output::json(&objects.collect());
         return Ok(());
     }
-    let rows: Vec<_> = rows
-        .map(|((holder, name), it)| {
-            vec![
-                holder.as_str().to_owned(),
-                name.to_owned(),
-                kontiki_pki::date(it.revoked_unix_s),
-                it.revoked_by.clone(),
-            ]
-        })
-        .collect();
+    let rows = rows.map(|((holder, name), it)| {
+        let date = kontiki_pki::date(it.revoked_unix_s);
+        [holder.as_str(), name, &date, &it.revoked_by]
+            .map(String::from)
+            .into()
+    });
+    let rows: Vec<_> = rows.collect();
     output::table(&["KIND", "NAME", "REVOKED", "BY"], &rows);
     Ok(())
 }
@@ -140,19 +135,15 @@ async fn own_name(kubeconfig: &KubeconfigArgs) -> Result<Option<String>> {
     let Some(pair) = kubeconfig.load().await?.identity else {
         return Ok(None);
     };
-    Ok(Some(
-        Subject::of_client(&kontiki_pki::first_der(&pair.cert_pem)?)?.name,
-    ))
+    let der = kontiki_pki::first_der(&pair.cert_pem)?;
+    Ok(Some(Subject::of_client(&der)?.name))
 }
 
 async fn service(
     kubeconfig: &KubeconfigArgs,
 ) -> Result<RevocationServiceClient<grpc::AuthorizedChannel>> {
-    grpc::connect(
-        &kubeconfig.load_with_failover().await?,
-        RevocationServiceClient::with_origin,
-    )
-    .await
+    let config = kubeconfig.load_with_failover().await?;
+    grpc::connect(&config, RevocationServiceClient::with_origin).await
 }
 
 fn status_error(status: tonic::Status) -> anyhow::Error {

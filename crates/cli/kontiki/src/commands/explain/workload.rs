@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_client::history::ObjectRef;
+use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::pod_problems::is_ready;
 use serde::Deserialize as _;
@@ -35,7 +36,7 @@ pub async fn describe(
     let namespace = &object_ref.namespace;
     let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={query}");
     let list = objects.get(&path).await?.unwrap_or_default();
-    let mut pods = list["items"].as_array().cloned().unwrap_or_default();
+    let mut pods = items(&list["items"]).to_vec();
     // Completed and terminating pods do not count.
     pods.retain(|pod| {
         pod.phase() != PodPhase::Succeeded && pod["metadata"]["deletionTimestamp"].is_null()
@@ -51,15 +52,12 @@ pub async fn describe(
 }
 
 fn failure_conditions(object: &Value) -> impl Iterator<Item = String> {
-    let conditions = object["status"]["conditions"].as_array();
-    let bad = conditions.into_iter().flatten().filter(|condition| {
-        let is = |(kind, status): &(&str, &str)| {
-            condition["type"] == *kind && condition["status"] == *status
-        };
-        FAILURE_CONDITIONS.iter().any(is)
-    });
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    bad.map(move |it| format!("{}: {}", text(&it["reason"]), text(&it["message"])))
+    let is_failure =
+        |it: &&Value| FAILURE_CONDITIONS.contains(&(text(&it["type"]), text(&it["status"])));
+    items(&object["status"]["conditions"])
+        .iter()
+        .filter(is_failure)
+        .map(|it| format!("{}: {}", text(&it["reason"]), text(&it["message"])))
 }
 
 /// Reads a selector of either format; `None` if there is none.

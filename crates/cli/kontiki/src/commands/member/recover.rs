@@ -60,10 +60,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let mut config: ServerConfig = match &args.config {
-        Some(path) => kontiki_config::load(path)?,
-        None => ServerConfig::default(),
-    };
+    let mut config: ServerConfig = crate::daemon::load_config(args.config.as_deref())?;
     config.data_dir = args.data_dir.unwrap_or(config.data_dir);
     let dir = &config.data_dir;
     let encryption = encryption_config(&config)?;
@@ -86,10 +83,8 @@ pub async fn run(args: Args) -> Result<()> {
     }
     ensure_others_are_down(dir, &summary).await?;
     let cluster_id = replace(dir, &encryption, &summary, on_damage)?;
-    println!(
-        "\nreplica {} is now the only member of cluster {cluster_id}.",
-        summary.replica_id
-    );
+    let id = summary.replica_id;
+    println!("\nreplica {id} is now the only member of cluster {cluster_id}.");
     println!(
         "  Start it as before. For each lost replica, empty its data directory, remove `initial-members` and\n  \
          `cluster-id` from its config, and join it again (`kontiki token create --role server`).\n  \
@@ -216,41 +211,23 @@ fn last_write(store: &Path) -> Option<String> {
 
 fn print(summary: &Account, last_write: Option<String>) {
     let Account { last, members, .. } = summary;
-    println!(
-        "replica {} of cluster {}",
-        summary.replica_id, summary.cluster_id
-    );
-    println!(
-        "  last write      {}",
-        last_write.unwrap_or_else(|| "unknown".into())
-    );
-    println!(
-        "  log             entry {} of term {}",
-        last.index, last.term
-    );
-    println!(
-        "  committed       entry {} at least",
-        summary.committed_index
-    );
+    let (id, index, committed) = (summary.replica_id, last.index, summary.committed_index);
+    let (revision, n_objects) = (summary.revision, summary.n_objects);
+    let last_write = last_write.as_deref().unwrap_or("unknown");
+    println!("replica {id} of cluster {}", summary.cluster_id);
+    println!("  last write      {last_write}");
+    println!("  log             entry {index} of term {}", last.term);
+    println!("  committed       entry {committed} at least");
     println!("  vote            term {}", summary.term);
-    println!(
-        "  state           revision {}, {} objects",
-        summary.revision, summary.n_objects
-    );
+    println!("  state           revision {revision}, {n_objects} objects");
     let row = |member: &Member| {
         let role = if member.voter { "voter" } else { "learner" };
-        vec![
-            member.id.to_string(),
-            role.into(),
-            member.name.clone(),
-            member.api_endpoint.clone(),
-        ]
+        let (name, api) = (member.name.clone(), member.api_endpoint.clone());
+        vec![member.id.to_string(), role.into(), name, api]
     };
+    let rows: Vec<_> = members.iter().map(row).collect();
     println!("\nLast known members:");
-    output::table(
-        &["ID", "ROLE", "NAME", "API"],
-        &members.iter().map(row).collect::<Vec<_>>(),
-    );
+    output::table(&["ID", "ROLE", "NAME", "API"], &rows);
     println!("\nWrites that may be lost, and unacknowledged writes that may be kept:");
     for line in caveats(summary) {
         println!("  - {line}");

@@ -3,6 +3,7 @@
 
 use anyhow::Result;
 use kontiki_client::diff::{Difference, between};
+use kontiki_client::json::text;
 use kontiki_client::manifests::planned;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
@@ -41,15 +42,13 @@ impl Change {
         old: Option<Value>,
         namespace: &str,
     ) -> Result<Self> {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let (kind, name) = (text(&manifest["kind"]), text(&manifest["metadata"]["name"]));
         let mut new = manifest.clone();
+        let mut title = format!("{kind} {name}");
         let Ok(resource) = objects.resource_of(manifest) else {
             // Another manifest of the plan may define the kind.
-            let title = format!("{kind} {name}");
             return Ok(Self::new(title, String::new(), None, new, false));
         };
-        let mut title = format!("{kind} {name}");
         if resource.is_namespaced {
             let own = manifest["metadata"]["namespace"].as_str();
             let namespace = own.unwrap_or(namespace).to_owned();

@@ -237,18 +237,14 @@ impl Forecast {
 /// The quotas of the cluster; empty if the user may not list them.
 async fn quotas(objects: &ObjectClient) -> Quotas {
     let mut quotas = Quotas::new();
-    let listed = placement::list(
-        objects,
-        RESOURCE_QUOTAS,
-        |quota| match serde_json::from_value::<ResourceQuota>(quota.clone()) {
-            Ok(quota) => {
-                let namespace = quota.metadata.namespace.clone().unwrap_or_default();
-                quotas.entry(namespace).or_default().push(quota);
-            }
-            Err(error) => eprintln!("note: ignoring an invalid quota: {error}"),
-        },
-    );
-    if let Err(error) = listed.await {
+    let visit = |quota: &Value| match serde_json::from_value::<ResourceQuota>(quota.clone()) {
+        Ok(quota) => {
+            let namespace = quota.metadata.namespace.clone().unwrap_or_default();
+            quotas.entry(namespace).or_default().push(quota);
+        }
+        Err(error) => eprintln!("note: ignoring an invalid quota: {error}"),
+    };
+    if let Err(error) = placement::list(objects, RESOURCE_QUOTAS, visit).await {
         eprintln!("note: ignoring quotas: {error:#}");
     }
     quotas

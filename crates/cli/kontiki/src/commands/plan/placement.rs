@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use kontiki_base::resources::{NODES, PODS};
+use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_scheduler::{Object, RESOURCES, Scheduler};
 use serde::de::DeserializeOwned;
@@ -16,27 +17,21 @@ struct ListedObject<'a> {
     object: &'a Value,
 }
 
-impl ListedObject<'_> {
-    fn metadata(&self, field: &str) -> &str {
-        self.object["metadata"][field].as_str().unwrap_or_default()
-    }
-}
-
 impl Object for ListedObject<'_> {
     fn resource(&self) -> &str {
         self.resource
     }
 
     fn namespace(&self) -> &str {
-        self.metadata("namespace")
+        text(&self.object["metadata"]["namespace"])
     }
 
     fn name(&self) -> &str {
-        self.metadata("name")
+        text(&self.object["metadata"]["name"])
     }
 
     fn uid(&self) -> &str {
-        self.metadata("uid")
+        text(&self.object["metadata"]["uid"])
     }
 
     fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {

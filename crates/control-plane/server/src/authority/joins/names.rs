@@ -46,11 +46,8 @@ impl JoinService {
         token: &ValidToken,
     ) -> Result<ClientIdentity, Status> {
         let name = &request.node_name;
-        let key = Some(
-            kontiki_pki::Request::parse(&request.csr_pem)
-                .map_err(bad_request)?
-                .key,
-        );
+        let csr = kontiki_pki::Request::parse(&request.csr_pem).map_err(bad_request)?;
+        let key = Some(csr.key);
         for _ in 0..UPDATE_RETRIES {
             // The store is up to date, because the token was just read from it.
             let snapshot = self.consensus.store().snapshot();
@@ -70,12 +67,10 @@ impl JoinService {
             let is_revoked = previous.is_some_and(|it| it.joined.is_none());
             let node = snapshot.find(NODES, "", name);
             if !is_revoked && node.is_some_and(|node| is_alive(&node.value())) {
-                return Err(Status::new(
-                    Reason::Conflict,
-                    format!(
-                        "the node \"{name}\" is alive; choose another name, or stop that node first"
-                    ),
-                ));
+                let reason = format!(
+                    "the node \"{name}\" is alive; choose another name, or stop that node first"
+                );
+                return Err(Status::new(Reason::Conflict, reason));
             }
             let identity = self.signed(&request.csr_pem, &subject)?;
             if previous.is_none() && snapshot.count(RESOURCE) >= MAX_RECORDS {

@@ -68,9 +68,8 @@ impl JoinService {
             return Err(Status::new(Reason::Unauthorized, record.explain()));
         }
         if subject.server {
-            let mut requested = kontiki_pki::Request::parse(&request.csr_pem)
-                .map_err(bad_request)?
-                .hosts;
+            let csr = kontiki_pki::Request::parse(&request.csr_pem).map_err(bad_request)?;
+            let mut requested = csr.hosts;
             let source = request.peer.map(|it| it.ip().to_canonical().to_string());
             let source = source.filter(|it| check_host(it, &self.service_ip).is_ok());
             // A gateway whose machine got a new address proves that it has it by connecting from there.

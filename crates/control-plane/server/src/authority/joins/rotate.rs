@@ -6,7 +6,7 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_pki::rotation::{Rotation, Step};
 
 use super::super::rotation;
-use super::{JoinService, context, target};
+use super::{JoinService, context, internal, target};
 
 impl JoinService {
     pub(super) async fn advance_rotation(&self) -> Result<Step, Status> {
@@ -34,8 +34,7 @@ impl JoinService {
     /// Gives each Secret of a ServiceAccount token the current authorities, and a token of the key that signs now.
     async fn refresh_token_secrets(&self) -> Result<(), Status> {
         let snapshot = self.consensus.store().snapshot();
-        let followed = self.authorities.follow(&snapshot);
-        followed.map_err(|error| Status::internal(format!("{error:#}")))?;
+        self.authorities.follow(&snapshot).map_err(internal)?;
         let signers = self.authorities.current();
         let patches: Vec<_> = snapshot
             .list(SECRETS, None, None)
