@@ -20,7 +20,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::load::{self, json_bytes};
+use super::load::json_bytes;
 use super::operations::Worker;
 use super::params::{Bench, BenchParams};
 use super::report::{Results, latency_stats};

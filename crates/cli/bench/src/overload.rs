@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::create_pods::{creates, pod};
-use super::load::{self, json_bytes};
+use super::load::json_bytes;
 use super::nodes;
 use super::operations::{Outcome, STREAMS, run_open_loop};
 use super::params::{Bench, BenchParams};

@@ -16,7 +16,7 @@ use kontiki_runtime::{ContainerSpec, Namespace, Runtime as _};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::load::{self, json_bytes};
+use super::load::json_bytes;
 use super::params::{Bench, BenchParams};
 use super::report::{Results, Row, latency_stats};
 

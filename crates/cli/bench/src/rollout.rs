@@ -9,7 +9,7 @@ use kontiki_client::https::Connection;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::load::{self, json_bytes};
+use super::load::json_bytes;
 use super::params::{Bench, BenchParams};
 use super::report::Results;
 

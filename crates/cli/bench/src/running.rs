@@ -12,7 +12,6 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::create_pods::{INDEX_PLACEHOLDER, numbered};
-use super::load;
 use super::operations::{run_closed_loop, workers};
 use super::params::{Bench, BenchParams};
 use super::report::{Results, Row, latency_stats};

@@ -11,7 +11,6 @@ use kontiki_client::https::Client;
 use kontiki_proto::cluster::{GetStatusRequest, TransferLeadershipRequest};
 use tokio::time::{Instant, interval};
 
-use super::load;
 use super::operations::{run_closed_loop, workers};
 use super::params::{Bench, BenchParams};
 use super::raft::small_writes;

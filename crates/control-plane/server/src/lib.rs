@@ -36,7 +36,7 @@ use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::{PKI, STORE, ServerConfig, parse_cidrs};
 pub use kontiki_consensus::KEYRING;
-use kontiki_consensus::{Config, Consensus, Contact, PeerTls, Sealing};
+use kontiki_consensus::{Config, Consensus, Contact, Sealing};
 use kontiki_dispatcher::Dispatcher;
 use kontiki_io::files;
 use kontiki_rest::{Build, Faces, GatewayOptions, ListenerState, OpenConnections, tls};

@@ -8,12 +8,10 @@ use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::outbound::Identity;
 use kontiki_base::metrics::METRICS;
 use kontiki_config::ServerConfig;
-use kontiki_consensus::{Consensus, PeerTls};
+use kontiki_consensus::Consensus;
 use kontiki_pki::ClockSteps;
 use kontiki_rest::tls::ServerCert;
-use kontiki_state::Interest;
 use kontiki_state::command::CONFIGURATION;
-use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 use super::authority::Authorities;

@@ -1,7 +1,6 @@
 //! Reacts to credentials that have become invalid: closes their connections, replaces this replica's own administrator
 //! certificate after a revocation, and repairs authorities that are out of date.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -10,8 +9,7 @@ use kontiki_apiserver::revocation::{RESOURCE, voiding_record};
 use kontiki_base::clock::SystemClock;
 use kontiki_consensus::Consensus;
 use kontiki_pki::{Pair, Subject};
-use kontiki_state::{Interest, Snapshot};
-use tokio::sync::Notify;
+use kontiki_state::Snapshot;
 use tokio::time::{Instant, timeout};
 
 use super::{Authorities, rotation};

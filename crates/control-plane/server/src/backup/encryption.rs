@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use age::{Decryptor, Encryptor, IdentityFile, Recipient};
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result};
 use kontiki_io::files;
 
 /// How every age file begins.
