@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use http::Uri;
+use http::{HeaderMap, Uri};
 use hyper_util::rt::TokioIo;
 use kontiki_pki::Pair;
 use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
-use tonic::metadata::{Ascii, MetadataValue};
+use tonic::metadata::MetadataMap;
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
-use tonic::{Request, Status};
+use tonic::{Request, Response, Status};
 
 use crate::config::Access;
 use crate::transport;
@@ -22,8 +22,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A host name that the certificates of all replicas contain.
 pub const SERVER_NAME: &str = "kubernetes";
 
-/// A channel that sends the client's bearer token with each call.
-pub type AuthorizedChannel = InterceptedService<Channel, Bearer>;
+/// A channel that sends the client's token and impersonation with each call.
+pub type AuthorizedChannel = InterceptedService<Channel, AuthHeaders>;
 pub type Cluster = ClusterServiceClient<AuthorizedChannel>;
 
 /// Opens a channel to an API server. It presents the client certificate, but no token.
@@ -35,9 +35,8 @@ pub async fn channel(config: &Access) -> Result<Channel> {
         let (tls, target) = (tls.clone(), target.clone());
         async move {
             let tcp = transport::connect_tcp(&target).await?;
-            transport::connect_tls(&target, tls, tcp)
-                .await
-                .map(TokioIo::new)
+            let stream = transport::connect_tls(&target, tls, tcp).await;
+            stream.map(TokioIo::new)
         }
     });
     // The scheme `http` keeps tonic from adding TLS on top of the connector's.
@@ -68,34 +67,22 @@ pub async fn replica(endpoint: &str, ca_pem: &str, pair: &Pair) -> Result<Channe
         .with_context(|| format!("no replica answers at {endpoint}"))
 }
 
-/// Adds the `authorization` header to each call, if the client has a token.
+/// Adds the client's token and impersonation to the metadata of each call.
 #[derive(Clone)]
-pub struct Bearer(pub(crate) Option<MetadataValue<Ascii>>);
+pub struct AuthHeaders(HeaderMap);
 
-impl Bearer {
-    pub(crate) fn new(config: &Access) -> Result<Self> {
-        let header = config
-            .token
-            .as_ref()
-            .map(|token| format!("Bearer {token}").parse())
-            .transpose();
-        Ok(Self(header.context("the kubeconfig's token is malformed")?))
-    }
-}
-
-impl Interceptor for Bearer {
+impl Interceptor for AuthHeaders {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
-        if let Some(header) = &self.0 {
-            request
-                .metadata_mut()
-                .insert("authorization", header.clone());
-        }
+        let mut headers = std::mem::take(request.metadata_mut()).into_headers();
+        headers.extend(self.0.clone());
+        *request.metadata_mut() = MetadataMap::from_headers(headers);
         Ok(request)
     }
 }
 
 pub fn authorize(channel: Channel, config: &Access) -> Result<AuthorizedChannel> {
-    Ok(InterceptedService::new(channel, Bearer::new(config)?))
+    let headers = AuthHeaders(config.auth_headers()?);
+    Ok(InterceptedService::new(channel, headers))
 }
 
 /// Connects a generated client, given by its `with_origin` constructor, which honours a path in the server's URL.
@@ -103,10 +90,8 @@ pub async fn connect<T>(
     config: &Access,
     with_origin: fn(AuthorizedChannel, Uri) -> T,
 ) -> Result<T> {
-    Ok(with_origin(
-        authorize(channel(config).await?, config)?,
-        config.server.parse()?,
-    ))
+    let channel = authorize(channel(config).await?, config)?;
+    Ok(with_origin(channel, config.server.parse()?))
 }
 
 pub async fn cluster(config: &Access) -> Result<Cluster> {
@@ -115,6 +100,11 @@ pub async fn cluster(config: &Access) -> Result<Cluster> {
 
 pub async fn backups(config: &Access) -> Result<BackupServiceClient<AuthorizedChannel>> {
     connect(config, BackupServiceClient::with_origin).await
+}
+
+/// Awaits a call and returns its message, or the error of [`status_error`].
+pub async fn call<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T> {
+    call.await.map(Response::into_inner).map_err(status_error)
 }
 
 /// Converts a failed call to an error that only consists of the server's message.

@@ -32,26 +32,13 @@ pub struct KubeconfigArgs {
     /// Kubeconfig context [default: the current context]
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
-    #[arg(skip)]
-    ignores_proxies: bool,
 }
 
 impl KubeconfigArgs {
-    /// Selects a replica's own kubeconfig. A replica reaches its cluster directly, whatever `HTTPS_PROXY` says.
-    pub fn direct(path: PathBuf) -> Self {
-        Self {
-            kubeconfig: Some(path),
-            context: None,
-            ignores_proxies: true,
-        }
-    }
-
     /// Uses `path` unless `--kubeconfig` was given.
-    pub fn or_file(self, path: Option<PathBuf>) -> Self {
-        Self {
-            kubeconfig: self.kubeconfig.or(path),
-            ..self
-        }
+    pub fn or_file(mut self, path: Option<PathBuf>) -> Self {
+        self.kubeconfig = self.kubeconfig.or(path);
+        self
     }
 
     /// The files to read: `--kubeconfig`, or else the files of `KUBECONFIG` that exist, or else that of `kontiki up`, or else
@@ -64,36 +51,24 @@ impl KubeconfigArgs {
         let listed: Vec<PathBuf> = std::env::split_paths(&variable)
             .filter(|path| !path.as_os_str().is_empty())
             .collect();
-        let existing: Vec<PathBuf> = listed
-            .iter()
-            .filter(|path| path.exists())
-            .cloned()
-            .collect();
+        let mut existing = listed.clone();
+        existing.retain(|path| path.exists());
         if !existing.is_empty() {
             return existing;
         }
         if let Some(first) = listed.into_iter().next() {
             return vec![first];
         }
-        let (own, kubectl) = (
-            files::default_data_dir().join("kubeconfig"),
-            files::default_kubectl_config(),
-        );
+        let own = files::default_data_dir().join("kubeconfig");
+        let kubectl = files::default_kubectl_config();
         // If our own file is merely inaccessible, falling back would silently select another cluster.
-        let is_missing = matches!(own.try_exists(), Ok(false));
-        vec![if is_missing && kubectl.exists() {
-            kubectl
-        } else {
-            own
-        }]
+        let falls_back = matches!(own.try_exists(), Ok(false)) && kubectl.exists();
+        vec![if falls_back { kubectl } else { own }]
     }
 
     /// These flags as command-line arguments.
     pub fn to_args(&self) -> Vec<String> {
-        let file = self
-            .kubeconfig
-            .as_ref()
-            .map(|path| path.display().to_string());
+        let file = self.kubeconfig.as_ref().map(|it| it.display().to_string());
         [("--kubeconfig", file), ("--context", self.context.clone())]
             .into_iter()
             .filter_map(|(flag, value)| Some([flag.to_owned(), value?]))
@@ -116,24 +91,22 @@ impl KubeconfigArgs {
     }
 
     async fn resolve(&self, merged: &MergedKubeconfig) -> Result<Access> {
-        let mut client_config = merged.static_config()?;
-        if let Some(pair) = &client_config.identity {
+        let mut config = merged.static_config()?;
+        if let Some(pair) = &config.identity {
             kontiki_pki::check_kubeconfig_dates(&pair.cert_pem)?;
         }
-        if !self.ignores_proxies {
-            client_config.options.proxy = merged.proxy(&client_config)?;
-        }
+        merged.check_unsupported_fields(&config)?;
+        config.options.proxy = merged.proxy()?;
+        config.options.impersonation = merged.impersonation()?;
         // As in kubectl, a static token takes precedence over a plugin.
         match merged.exec_plugin()? {
-            Some(plugin) if client_config.token.is_none() => {
-                client_config.with_exec_plugin(plugin).await
-            }
-            _ => Ok(client_config),
+            Some(plugin) if config.token.is_none() => config.with_exec_plugin(plugin).await,
+            _ => Ok(config),
         }
     }
 }
 
-/// Reads the current context of a kubeconfig that Kontiki has written. It uses neither a proxy nor a credential plugin.
+/// Reads the current context of a kubeconfig that Kontiki has written, without a proxy, impersonation or credential plugin.
 pub fn read(path: &Path) -> Result<Access> {
     MergedKubeconfig::read(&[path.to_owned()], None)?.static_config()
 }
@@ -178,14 +151,16 @@ mod tests {
 
     use super::*;
 
+    pub(super) fn pair(cert_pem: &str) -> Pair {
+        let (cert_pem, key_pem) = (cert_pem.into(), "KEY\n".into());
+        Pair { cert_pem, key_pem }
+    }
+
     #[test]
     fn written_kubeconfig_can_be_read_and_renewed() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig");
-        let pair = Pair {
-            cert_pem: "CERT\n".into(),
-            key_pem: "KEY\n".into(),
-        };
+        let pair = pair("CERT\n");
         write(&path, "https://127.0.0.1:6443", "CA\n", &pair).unwrap();
         let client_config = read(&path).unwrap();
         assert_eq!(client_config.endpoint(), "127.0.0.1:6443");
@@ -205,10 +180,7 @@ mod tests {
     fn rewrite_keeps_user_edits() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("kubeconfig");
-        let pair = Pair {
-            cert_pem: "CERT\n".into(),
-            key_pem: "KEY\n".into(),
-        };
+        let pair = pair("CERT\n");
         let write =
             |port| write(&path, &format!("https://127.0.0.1:{port}"), "CA\n", &pair).unwrap();
         write(1);
@@ -224,10 +196,8 @@ mod tests {
 
     #[test]
     fn missing_file_suggests_kontiki_up() {
-        let error = format!(
-            "{:#}",
-            read(Path::new("/nonexistent/kubeconfig")).unwrap_err()
-        );
+        let error = read(Path::new("/nonexistent/kubeconfig")).unwrap_err();
+        let error = format!("{error:#}");
         assert!(error.contains("kontiki up"), "{error}");
     }
 }

@@ -23,8 +23,8 @@ use kontiki_consensus::{Consensus, Contact, lineage};
 use kontiki_proto::cluster::{ReplicaEndpoint, WatchReplicasResponse};
 use kontiki_replication::ReplicaId;
 use kontiki_rest::OpenConnections;
+use kontiki_state::Subscription;
 use kontiki_state::command::CONFIGURATION;
-use kontiki_state::{Interest, Subscription};
 use reporter::Reporter;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot, watch};
@@ -226,13 +226,10 @@ struct Ticker {
 
 impl Ticker {
     fn new(consensus: &Consensus) -> Self {
-        let changed = Arc::new(Notify::new());
-        let waker = changed.clone();
-        let waker = Arc::new(move || waker.notify_one());
-        let interest = Interest::resource(CONFIGURATION);
+        let (changed, _subscription) = crate::setting::watch(consensus, CONFIGURATION);
         Self {
             changed,
-            _subscription: consensus.store().subscribe(&interest, waker),
+            _subscription,
         }
     }
 

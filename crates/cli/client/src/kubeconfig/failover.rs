@@ -2,15 +2,26 @@
 
 use std::path::PathBuf;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use kontiki_failover::{Failure, NoReplica, ReplicaPicker};
 use kontiki_proto::cluster::WatchReplicasResponse;
 
 use super::{CONTEXT, KubeconfigArgs};
+use crate::api::ApiClient;
 use crate::config::Access;
 use crate::grpc;
 
 impl KubeconfigArgs {
+    /// A REST client of a replica that is serving.
+    pub async fn api_client(&self) -> Result<ApiClient> {
+        ApiClient::new(&self.load_with_failover().await?)
+    }
+
+    /// A client of the gRPC cluster service of a replica that is serving.
+    pub async fn cluster_client(&self) -> Result<grpc::Cluster> {
+        grpc::cluster(&self.load_with_failover().await?).await
+    }
+
     /// Like [`load`](Self::load), but points to another replica if the kubeconfig's server is not serving.
     pub async fn load_with_failover(&self) -> Result<Access> {
         Ok(self.find_replica().await?.0)
@@ -30,8 +41,12 @@ impl KubeconfigArgs {
         }
         let mut configured = listed.unwrap_or_default();
         configured.push(client_config.endpoint().to_owned());
-        let mut picker =
-            ReplicaPicker::new(configured).with_authorization(grpc::Bearer::new(&client_config)?.0);
+        let bearer = client_config.token.as_ref();
+        let bearer = bearer
+            .map(|token| format!("Bearer {token}").parse())
+            .transpose();
+        let bearer = bearer.context("the kubeconfig's token is malformed")?;
+        let mut picker = ReplicaPicker::new(configured).with_authorization(bearer);
         if let Some(file) = cache_file(&client_config) {
             picker = picker.with_file(file);
         }

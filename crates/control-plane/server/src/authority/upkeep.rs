@@ -1,7 +1,6 @@
 //! Reacts to credentials that have become invalid: closes their connections, replaces this replica's own administrator
 //! certificate after a revocation, and repairs authorities that are out of date.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
@@ -10,11 +9,11 @@ use kontiki_apiserver::revocation::{RESOURCE, voiding_record};
 use kontiki_base::clock::SystemClock;
 use kontiki_consensus::Consensus;
 use kontiki_pki::{Pair, Subject};
-use kontiki_state::{Interest, Snapshot};
-use tokio::sync::Notify;
+use kontiki_state::Snapshot;
 use tokio::time::{Instant, timeout};
 
 use super::{Authorities, rotation};
+use crate::setting;
 
 /// How often dates are checked.
 const PERIOD: Duration = Duration::from_secs(2);
@@ -31,12 +30,7 @@ impl Authorities {
     }
 
     async fn enforce_revocations(&self, consensus: &Consensus) {
-        let changed = Arc::new(Notify::new());
-        let waker = Arc::clone(&changed);
-        let _subscription = consensus.store().subscribe(
-            &Interest::resource(RESOURCE),
-            Arc::new(move || waker.notify_one()),
-        );
+        let (changed, _subscription) = setting::watch(consensus, RESOURCE);
         loop {
             let snapshot = consensus.store().snapshot();
             let connections = self.clients.connections();
@@ -63,10 +57,8 @@ impl Authorities {
             return Ok(());
         }
         let subject = Subject::admin().issued_at(snapshot.revision());
-        self.current()
-            .api
-            .issue(&subject)?
-            .save(&self.dir, "admin")?;
+        let admin = self.current().api.issue(&subject)?;
+        admin.save(&self.dir, "admin")?;
         tracing::info!("the administrator's certificate was revoked; writing a new kubeconfig");
         self.write_kubeconfig()
     }
