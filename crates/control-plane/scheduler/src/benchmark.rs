@@ -7,11 +7,15 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
+use self::PodTemplate::{
+    Affinity, AntiAffinity, NodeAffinity, Plain, PreferredAffinity, PreferredAntiAffinity,
+    PreferredSpread, Spread,
+};
+use crate::pod_info::terms::{HOSTNAME, ZONE};
 use crate::scheduler::Scheduler;
 use crate::scheduler::schedule_one::Decision;
 
-const ZONE: &str = "topology.kubernetes.io/zone";
-const HOST: &str = "kubernetes.io/hostname";
+const THREE_ZONES: &[&str] = &["moon-1", "moon-2", "moon-3"];
 /// Decisions per batch, as on the leader.
 const BATCH: usize = 500;
 
@@ -57,60 +61,32 @@ const fn case(name: &'static str, initial: PodTemplate, measured: PodTemplate) -
 }
 
 pub const CASES: &[Case] = &[
-    case("SchedulingBasic", PodTemplate::Plain, PodTemplate::Plain),
-    case(
-        "SchedulingPodAntiAffinity",
-        PodTemplate::AntiAffinity,
-        PodTemplate::AntiAffinity,
-    ),
-    case(
-        "SchedulingPodAffinity",
-        PodTemplate::Affinity,
-        PodTemplate::Affinity,
-    ),
-    case(
-        "SchedulingPreferredPodAffinity",
-        PodTemplate::Plain,
-        PodTemplate::PreferredAffinity,
-    ),
+    case("SchedulingBasic", Plain, Plain),
+    case("SchedulingPodAntiAffinity", AntiAffinity, AntiAffinity),
+    case("SchedulingPodAffinity", Affinity, Affinity),
+    case("SchedulingPreferredPodAffinity", Plain, PreferredAffinity),
     case(
         "SchedulingPreferredPodAntiAffinity",
-        PodTemplate::Plain,
-        PodTemplate::PreferredAntiAffinity,
+        Plain,
+        PreferredAntiAffinity,
     ),
-    case(
-        "SchedulingNodeAffinity",
-        PodTemplate::Plain,
-        PodTemplate::NodeAffinity,
-    ),
+    case("SchedulingNodeAffinity", Plain, NodeAffinity),
     Case {
-        zones: &["moon-1", "moon-2", "moon-3"],
-        ..case("TopologySpreading", PodTemplate::Plain, PodTemplate::Spread)
+        zones: THREE_ZONES,
+        ..case("TopologySpreading", Plain, Spread)
     },
     Case {
-        zones: &["moon-1", "moon-2", "moon-3"],
-        ..case(
-            "PreferredTopologySpreading",
-            PodTemplate::Plain,
-            PodTemplate::PreferredSpread,
-        )
+        zones: THREE_ZONES,
+        ..case("PreferredTopologySpreading", Plain, PreferredSpread)
     },
     Case {
         churn: true,
-        ..case(
-            "SchedulingWithMixedChurn",
-            PodTemplate::Plain,
-            PodTemplate::Plain,
-        )
+        ..case("SchedulingWithMixedChurn", Plain, Plain)
     },
     Case {
-        zones: &["moon-1", "moon-2", "moon-3"],
+        zones: THREE_ZONES,
         has_service: true,
-        ..case(
-            "DefaultTopologySpreading",
-            PodTemplate::Plain,
-            PodTemplate::Plain,
-        )
+        ..case("DefaultTopologySpreading", Plain, Plain)
     },
 ];
 
@@ -126,36 +102,26 @@ impl PodTemplate {
             let weighted = json!({"weight": 1, "podAffinityTerm": term});
             json!({"preferredDuringSchedulingIgnoredDuringExecution": [weighted]})
         };
-        let affinity = |rule: &str, rules: Value| json!({"affinity": {rule: rules}});
+        let pod_affinity = |rules: Value| json!({"affinity": {"podAffinity": rules}});
+        let anti_affinity = |rules: Value| json!({"affinity": {"podAntiAffinity": rules}});
         let spread = |when: &str| {
             json!({"topologySpreadConstraints": [{"maxSkew": 5, "topologyKey": ZONE,
                 "whenUnsatisfiable": when, "labelSelector": {"matchLabels": {"color": "blue"}}}]})
         };
         match self {
-            Self::Plain => ("none", json!({})),
-            Self::AntiAffinity => (
-                "green",
-                affinity("podAntiAffinity", required(term("green", HOST))),
-            ),
-            Self::Affinity => (
-                "blue",
-                affinity("podAffinity", required(term("blue", ZONE))),
-            ),
-            Self::PreferredAffinity => {
-                ("red", affinity("podAffinity", preferred(term("red", HOST))))
-            }
-            Self::PreferredAntiAffinity => (
-                "yellow",
-                affinity("podAntiAffinity", preferred(term("yellow", HOST))),
-            ),
-            Self::NodeAffinity => {
+            Plain => ("none", json!({})),
+            AntiAffinity => ("green", anti_affinity(required(term("green", HOSTNAME)))),
+            Affinity => ("blue", pod_affinity(required(term("blue", ZONE)))),
+            PreferredAffinity => ("red", pod_affinity(preferred(term("red", HOSTNAME)))),
+            PreferredAntiAffinity => ("yellow", anti_affinity(preferred(term("yellow", HOSTNAME)))),
+            NodeAffinity => {
                 let zones = json!({"key": ZONE, "operator": "In", "values": ["zone1", "zone2"]});
                 let terms = json!({"nodeSelectorTerms": [{"matchExpressions": [zones]}]});
                 let rules = json!({"requiredDuringSchedulingIgnoredDuringExecution": terms});
-                ("none", affinity("nodeAffinity", rules))
+                ("none", json!({"affinity": {"nodeAffinity": rules}}))
             }
-            Self::Spread => ("blue", spread("DoNotSchedule")),
-            Self::PreferredSpread => ("blue", spread("ScheduleAnyway")),
+            Spread => ("blue", spread("DoNotSchedule")),
+            PreferredSpread => ("blue", spread("ScheduleAnyway")),
         }
     }
 
@@ -172,7 +138,7 @@ impl PodTemplate {
 
 fn node(name: &str, zone: &str) -> Result<Arc<Node>, serde_json::Error> {
     serde_json::from_value(json!({
-        "metadata": {"name": name, "labels": {HOST: name, ZONE: zone}}, "spec": {},
+        "metadata": {"name": name, "labels": {HOSTNAME: name, ZONE: zone}}, "spec": {},
         "status": {"allocatable": {"cpu": "4", "memory": "32Gi", "pods": "110"}},
     }))
     .map(Arc::new)

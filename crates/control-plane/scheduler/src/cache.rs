@@ -169,17 +169,14 @@ impl Cache {
             ..CounterLookups::default()
         };
         if !pod.affinity.is_empty() {
-            let counter = self
-                .counters
-                .counter(CounterKey::for_all_terms(&pod.affinity));
-            let terms = pod
-                .affinity
-                .iter()
-                .map(|term| self.topology_counter(counter, &term.topology_key));
-            lookups.affinity = terms.collect();
+            let key = CounterKey::for_terms(&pod.affinity);
+            let counter = self.counters.counter(key);
+            let lookup = |term: &AffinityTerm| self.topology_counter(counter, &term.topology_key);
+            lookups.affinity = pod.affinity.iter().map(lookup).collect();
         }
         let mut lookup = |term: &AffinityTerm| {
-            let counter = self.counters.counter(CounterKey::for_term(term));
+            let key = CounterKey::for_terms(std::slice::from_ref(term));
+            let counter = self.counters.counter(key);
             self.topology_counter(counter, &term.topology_key)
         };
         lookups.anti_affinity = pod.anti_affinity.iter().map(&mut lookup).collect();
@@ -194,14 +191,11 @@ impl Cache {
         lookups
     }
 
-    fn topology_counter(&mut self, counter: usize, key: &Arc<str>) -> TopologyCounter {
+    fn topology_counter(&mut self, index: usize, key: &Arc<str>) -> TopologyCounter {
         let column = self.table.column(key);
-        let pods = self.counters.pod_counts_mut(counter);
+        let pods = self.counters.pod_counts_mut(index);
         pods.aggregate(&self.table.columns, column);
-        TopologyCounter {
-            index: counter,
-            column,
-        }
+        TopologyCounter { index, column }
     }
 
     fn aggregate_existing_term(&mut self, id: u32) -> usize {

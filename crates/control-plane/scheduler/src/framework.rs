@@ -31,25 +31,32 @@ pub const TOLERATES_TAINTS: u8 = 2;
 /// The reason why a filter rejects a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    /// The texts that appear in FailedScheduling events.
-    pub reasons: Cow<'static, [Cow<'static, str>]>,
+    /// The text that appears in FailedScheduling events.
+    pub reason: Cow<'static, str>,
+    /// Further texts, if the node lacks several resources.
+    pub more_reasons: Vec<Cow<'static, str>>,
     /// Whether preemption cannot help (upstream's `UnschedulableAndUnresolvable`).
     pub unresolvable: bool,
 }
 
 impl Rejection {
-    pub const fn resolvable(reasons: &'static [Cow<'static, str>]) -> Self {
+    pub fn resolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self {
-            reasons: Cow::Borrowed(reasons),
+            reason: reason.into(),
+            more_reasons: Vec::new(),
             unresolvable: false,
         }
     }
 
-    pub const fn unresolvable(reasons: &'static [Cow<'static, str>]) -> Self {
+    pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self {
-            reasons: Cow::Borrowed(reasons),
             unresolvable: true,
+            ..Self::resolvable(reason)
         }
+    }
+
+    pub fn reasons(&self) -> impl Iterator<Item = &str> {
+        std::iter::once(&*self.reason).chain(self.more_reasons.iter().map(|it| &**it))
     }
 }
 
@@ -141,7 +148,8 @@ pub trait Plugin: Sync {
 
     fn scope(&self) -> Scope;
 
-    /// Prepares the filter, and returns whether it applies to this pod. An error rejects the pod for all nodes.
+    /// Prepares the filter, and returns whether it applies to this pod. An error rejects the pod for all nodes; its text is
+    /// the reason in the FailedScheduling event.
     fn pre_filter(&self, _cycle: &mut CycleState<'_>) -> Result<bool, String> {
         Ok(false)
     }
@@ -191,12 +199,6 @@ pub trait Plugin: Sync {
         0
     }
 
-    /// The raw scores of all feasible nodes.
-    fn score_all(&self, cycle: &CycleState<'_>, feasible: &[u32]) -> Vec<i64> {
-        let score = |slot: &u32| self.score(cycle, *slot as usize);
-        feasible.iter().map(score).collect()
-    }
-
     /// Scales the raw scores of the feasible nodes to `0..=100`. Not called for `Scope::Usage`, which scores in that range.
     fn normalize_score(&self, _cycle: &CycleState<'_>, _scores: &mut [i64]) {}
 }
@@ -205,11 +207,7 @@ pub trait Plugin: Sync {
 pub fn default_normalize(scores: &mut [i64], reverse: bool) {
     let max = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
-        let scaled = if max == 0 {
-            0
-        } else {
-            *score * MAX_SCORE / max
-        };
+        let scaled = (*score * MAX_SCORE).checked_div(max).unwrap_or(0);
         *score = if reverse { MAX_SCORE - scaled } else { scaled };
     }
 }
@@ -217,12 +215,9 @@ pub fn default_normalize(scores: &mut [i64], reverse: bool) {
 /// Replaces each score with `scaled(score, min, max)`. That involves divisions, so a narrow range of scores goes through a
 /// lookup table.
 pub fn normalize_with(scores: &mut [i64], scaled: impl Fn(i64, i64, i64) -> i64) {
-    let mut bounds: Option<(i64, i64)> = None;
-    for score in scores.iter() {
-        let (min, max) = bounds.unwrap_or((*score, *score));
-        bounds = Some((min.min(*score), max.max(*score)));
-    }
-    let Some((min, max)) = bounds else { return };
+    let Some(&first) = scores.first() else { return };
+    let widen = |(min, max): (i64, i64), score: &i64| (min.min(*score), max.max(*score));
+    let (min, max) = scores.iter().fold((first, first), widen);
     if max - min >= scores.len() as i64 {
         return (scores.iter_mut()).for_each(|score| *score = scaled(*score, min, max));
     }

@@ -21,7 +21,7 @@ pub use cache::devices::Grant;
 pub use cache::workloads::Owner;
 pub use framework::Plugin;
 pub use framework::profile::{Profile, Strategy};
-pub use plugins::registry::PLUGINS;
+pub use plugins::registry::{PLUGINS, ProfileError};
 pub use scheduler::Scheduler;
 pub use scheduler::event_handlers::{Object, RESOURCES};
 pub use scheduler::report::{FilterFailure, NodeReport, Report};

@@ -7,7 +7,7 @@ pub(crate) mod terms;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, PodSpec};
+use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume};
 use kontiki_apimachinery::volumes::claims_of;
 
 use crate::pod_info::constraints::{PodConstraints, have_same_constraints};
@@ -83,6 +83,11 @@ impl PodInfo {
         self.pod.spec.as_ref()
     }
 
+    pub fn volumes(&self) -> &[Volume] {
+        let volumes = self.spec().and_then(|spec| spec.volumes.as_deref());
+        volumes.unwrap_or_default()
+    }
+
     pub fn namespace(&self) -> &str {
         self.pod.metadata.namespace.as_deref().unwrap_or_default()
     }
@@ -97,12 +102,10 @@ impl PodInfo {
 
     /// `spec.nodeName`, if the pod is bound.
     pub fn bound_node(&self) -> Option<&str> {
-        self.pod
-            .spec
-            .as_ref()?
+        self.spec()?
             .node_name
             .as_deref()
-            .filter(|name| !name.is_empty())
+            .filter(|it| !it.is_empty())
     }
 
     pub fn is_terminating(&self) -> bool {

@@ -5,7 +5,6 @@
 
 pub(crate) mod budgets;
 
-use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
@@ -19,11 +18,8 @@ use crate::preemption::budgets::Budgets;
 /// The search stops after finding candidates on a tenth of the nodes where preemption may help, but not before this many.
 const MIN_CANDIDATES: usize = 100;
 
-const UNHELPFUL: &[Cow<'static, str>] =
-    &[Cow::Borrowed("Preemption is not helpful for scheduling")];
-const NO_VICTIMS: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "No preemption victims found for incoming pod",
-)];
+const UNHELPFUL: &str = "Preemption is not helpful for scheduling";
+const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
 
 #[derive(Debug)]
 pub enum Preemption {
@@ -73,15 +69,9 @@ impl Preemptor<'_> {
     fn run_filters(&self, cache: &mut Cache, slot: usize) -> Result<(), (usize, Rejection)> {
         let lookups = cache.prepare(self.pod);
         let mut cycle = CycleState::new(cache, self.pod, &lookups, self.profile);
-        cycle.run_pre_filters(self.eligible).map_err(|pre_filter| {
-            let reasons = vec![Cow::Owned(pre_filter.reason)].into();
-            let unresolvable = true;
-            let rejection = Rejection {
-                reasons,
-                unresolvable,
-            };
-            (pre_filter.plugin, rejection)
-        })?;
+        cycle
+            .run_pre_filters(self.eligible)
+            .map_err(|it| (it.plugin, Rejection::unresolvable(it.reason)))?;
         cycle.run_filters(slot)
     }
 
@@ -207,25 +197,20 @@ fn importance(pod: &Arc<PodInfo>) -> (Reverse<i32>, i64, Arc<str>) {
 fn harm(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<i64>) {
     let priorities = victims.iter().map(|victim| victim.priority);
     let highest = priorities.max().unwrap_or(i32::MIN);
+    // The offset makes every priority non-negative, so that an additional victim never lowers the sum.
     let sum = victims
         .iter()
-        .map(|victim| i64::from(victim.priority) + i64::from(i32::MAX) + 1);
+        .map(|it| i64::from(it.priority) + (1 << 31))
+        .sum();
     let important = victims.iter().filter(|victim| victim.priority == highest);
-    let earliest = important.map(|victim| start_ms(victim)).min();
-    (
-        highest,
-        sum.sum(),
-        victims.len(),
-        Reverse(earliest.unwrap_or(i64::MAX)),
-    )
+    let earliest = important.map(|it| start_ms(it)).min().unwrap_or(i64::MAX);
+    (highest, sum, victims.len(), Reverse(earliest))
 }
 
 /// Whether a pod is terminating because the scheduler preempted it.
 pub fn is_preempted(pod: &PodInfo) -> bool {
     let status = pod.pod.status.as_ref();
-    let mut conditions = status
-        .into_iter()
-        .flat_map(|it| it.conditions.iter().flatten());
+    let mut conditions = status.iter().flat_map(|it| &it.conditions).flatten();
     pod.is_terminating()
         && conditions.any(|it| {
             (&*it.type_, &*it.status) == ("DisruptionTarget", "True")

@@ -139,15 +139,10 @@ impl SchedulingQueue {
 
     /// Moves the pods that were rejected by any plugin in the mask `plugins` to the active or the backoff queue.
     pub fn requeue(&mut self, plugins: u32, now_ms: u64) {
-        let is_affected = |rejected_by: &u32| *rejected_by & plugins != 0;
-        let masks: Vec<u32> = self
-            .unschedulable
-            .keys()
-            .copied()
-            .filter(is_affected)
-            .collect();
-        for rejected_by in masks {
-            for (_, uid) in self.unschedulable.remove(&rejected_by).unwrap_or_default() {
+        let is_affected = |rejected_by: &u32, _: &mut _| *rejected_by & plugins != 0;
+        let affected: Vec<_> = self.unschedulable.extract_if(.., is_affected).collect();
+        for (_, pods) in affected {
+            for (_, uid) in pods {
                 let Some(queued) = self.pods.remove(&uid) else {
                     continue;
                 };
@@ -206,11 +201,8 @@ impl SchedulingQueue {
 }
 
 fn order(queued: &QueuedPod) -> ActiveKey {
-    (
-        Reverse(queued.info.priority),
-        queued.arrival,
-        queued.info.uid.clone(),
-    )
+    let pod = &queued.info;
+    (Reverse(pod.priority), queued.arrival, pod.uid.clone())
 }
 
 fn backoff_ms(attempts: u32) -> u64 {

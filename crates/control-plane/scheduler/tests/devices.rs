@@ -112,12 +112,11 @@ fn devices_are_allocated_exclusively_and_determine_the_node() {
         let (node, grants) = schedule(&mut scheduler, name, name).unwrap();
         assert_eq!(devices(&grants), ["gpu large"]);
         let allocation = grants[0].allocation.as_ref().unwrap();
-        let terms = &allocation
-            .node_selector
+        let selector = allocation.node_selector.as_ref().unwrap();
+        let named = &selector.node_selector_terms[0]
+            .match_fields
             .as_ref()
-            .unwrap()
-            .node_selector_terms;
-        let named = &terms[0].match_fields.as_ref().unwrap()[0];
+            .unwrap()[0];
         assert_eq!(named.values.as_deref(), Some(&[node.clone()][..]));
         nodes.push(node);
     }
@@ -131,11 +130,8 @@ fn devices_are_allocated_exclusively_and_determine_the_node() {
     claim(&mut scheduler, "d", gpu_request(json!({"count": 2})));
     assert_eq!(schedule(&mut scheduler, "d", "d").unwrap_err(), failure);
     scheduler.bind_failed("a", 0);
-    claim(
-        &mut scheduler,
-        "e",
-        gpu_request(json!({"allocationMode": "All"})),
-    );
+    let all = gpu_request(json!({"allocationMode": "All"}));
+    claim(&mut scheduler, "e", all);
     let (_, grants) = schedule(&mut scheduler, "e", "e").unwrap();
     assert_eq!(devices(&grants), ["gpu large", "gpu small"]);
 }
@@ -146,10 +142,8 @@ fn pods_follow_an_allocated_claim_to_its_node() {
     let mut shared = claim(&mut scheduler, "shared", gpu_request(json!({})));
     let (node, grants) = schedule(&mut scheduler, "first", "shared").unwrap();
     let message = schedule(&mut scheduler, "second", "shared").unwrap_err();
-    assert!(
-        message.contains("is in the process of being allocated"),
-        "{message}"
-    );
+    let expected = "is in the process of being allocated";
+    assert!(message.contains(expected), "{message}");
     shared["status"] = json!({
         "allocation": grants[0].allocation,
         "reservedFor": [{"resource": "pods", "name": "first", "uid": "first"}],
@@ -197,17 +191,13 @@ fn first_available_and_match_attribute_are_respected() {
 fn missing_claims_missing_classes_and_incomplete_pools_are_unschedulable() {
     let mut scheduler = cluster();
     let missing = schedule(&mut scheduler, "a", "missing").unwrap_err();
-    assert!(
-        missing.ends_with("resourceclaim \"missing\" not found"),
-        "{missing}"
-    );
+    let expected = "resourceclaim \"missing\" not found";
+    assert!(missing.ends_with(expected), "{missing}");
     let unknown = json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "tpu"}}]});
     claim(&mut scheduler, "tpu", unknown);
     let unknown = schedule(&mut scheduler, "b", "tpu").unwrap_err();
-    assert!(
-        unknown.ends_with("request r: device class tpu does not exist"),
-        "{unknown}"
-    );
+    let expected = "request r: device class tpu does not exist";
+    assert!(unknown.ends_with(expected), "{unknown}");
     // The driver is updating the pools: only one of two slices exists.
     slice(&mut scheduler, "n1", 2, 2);
     slice(&mut scheduler, "n2", 2, 2);

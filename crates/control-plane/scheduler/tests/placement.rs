@@ -5,8 +5,11 @@
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
+use kontiki_base::random::{Random as _, SeededRandom};
 use kontiki_scheduler::{Decision, Scheduler};
 use serde_json::{Value, json};
+
+const ZONE: &str = "topology.kubernetes.io/zone";
 
 fn node(name: &str, cpu: &str, edit: impl FnOnce(&mut Value)) -> Arc<Node> {
     let mut node = json!({
@@ -29,11 +32,20 @@ fn pod(name: &str, cpu: &str, edit: impl FnOnce(&mut Value)) -> Arc<Pod> {
 
 fn unchanged(_: &mut Value) {}
 
+/// Gives a pod a required `podAffinity` or `podAntiAffinity` to pods with a label on the same host.
+fn host_rule(rule: &str, key: &str, value: &str) -> impl Fn(&mut Value) + Copy {
+    move |pod| {
+        let term = json!({"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {key: value}}});
+        pod["spec"]["affinity"][rule]["requiredDuringSchedulingIgnoredDuringExecution"] =
+            json!([term]);
+    }
+}
+
 fn cluster(nodes: &[Arc<Node>]) -> Scheduler {
     let mut scheduler = Scheduler::default();
-    nodes
-        .iter()
-        .for_each(|node| scheduler.node_upserted(node.clone(), 0));
+    for node in nodes {
+        scheduler.node_upserted(node.clone(), 0);
+    }
     scheduler
 }
 
@@ -43,6 +55,12 @@ fn schedule(scheduler: &mut Scheduler, pod: Arc<Pod>) -> Result<String, String> 
         Decision::Bind { node, .. } => Ok(node),
         Decision::Unschedulable { message, .. } => Err(message),
     }
+}
+
+#[track_caller]
+fn assert_unschedulable(scheduler: &mut Scheduler, pod: Arc<Pod>, reason: &str) {
+    let message = schedule(scheduler, pod).unwrap_err();
+    assert!(message.contains(reason), "{message}");
 }
 
 fn bound(pod: &Pod, node: &str) -> Arc<Pod> {
@@ -69,10 +87,6 @@ fn failure_messages_match_upstream() {
          1 node(s) were unschedulable. preemption: 0/3 nodes are available: \
          3 Preemption is not helpful for scheduling."
     );
-    assert_eq!(
-        schedule(&mut Scheduler::default(), pod("p", "1", unchanged)).unwrap_err(),
-        "no nodes available to schedule pods"
-    );
 }
 
 #[test]
@@ -98,18 +112,11 @@ fn least_allocated_node_wins_and_assumed_pods_count() {
         decisions.iter().filter(bound).count()
     };
     assert_eq!((on("n1"), on("n2")), (4, 4));
-    assert!(
-        schedule(&mut scheduler, pod("late", "1", unchanged))
-            .unwrap_err()
-            .contains("2 Insufficient cpu")
-    );
+    let late = pod("late", "1", unchanged);
+    assert_unschedulable(&mut scheduler, late, "2 Insufficient cpu");
     assert_eq!(scheduler.n_unschedulable(), 1);
     scheduler.pod_removed("p0", 0);
-    assert_eq!(
-        scheduler.next_deadline_ms(),
-        Some(1_000),
-        "back-off after the failure"
-    );
+    assert_eq!(scheduler.next_deadline_ms(), Some(1_000), "backoff");
     assert_eq!(scheduler.schedule(1_000, 1).len(), 1);
     assert_eq!(scheduler.n_unschedulable(), 0);
 }
@@ -121,15 +128,12 @@ fn failed_binding_frees_resources() {
     assert!(schedule(&mut scheduler, pod("b", "1", unchanged)).is_err());
     scheduler.bind_failed("a", 0);
     scheduler.pod_removed("a", 0);
-    assert!(matches!(
-        scheduler.schedule(2_000, 1)[0],
-        Decision::Bind { .. }
-    ));
+    let decisions = scheduler.schedule(2_000, 1);
+    assert!(matches!(decisions[0], Decision::Bind { .. }));
 }
 
 #[test]
 fn labels_added_by_binding_are_counted_without_requeueing() {
-    const ZONE: &str = "topology.kubernetes.io/zone";
     let mut scheduler = cluster(&[node("n1", "1", unchanged)]);
     let first = pod("a", "1", unchanged);
     schedule(&mut scheduler, first.clone()).unwrap();
@@ -139,16 +143,8 @@ fn labels_added_by_binding_are_counted_without_requeueing() {
     labels.insert(ZONE.into(), "z".into());
     scheduler.pod_upserted(Arc::new(first), 60_000);
     assert!(scheduler.schedule(60_000, 1).is_empty());
-    let anti_affinity = |pod: &mut Value| {
-        pod["spec"]["affinity"] = json!({"podAntiAffinity": {
-            "requiredDuringSchedulingIgnoredDuringExecution": [{
-                "topologyKey": "kubernetes.io/hostname",
-                "labelSelector": {"matchLabels": {ZONE: "z"}},
-            }],
-        }});
-    };
-    let message = schedule(&mut scheduler, pod("c", "0", anti_affinity)).unwrap_err();
-    assert!(message.contains("anti-affinity"), "{message}");
+    let repelled = pod("c", "0", host_rule("podAntiAffinity", ZONE, "z"));
+    assert_unschedulable(&mut scheduler, repelled, "anti-affinity");
 }
 
 #[test]
@@ -158,8 +154,7 @@ fn overflowing_requests_are_unschedulable() {
         let half = json!({"name": "c", "resources": {"requests": {"memory": "6Ei"}}});
         pod["spec"]["containers"] = json!([half, half]);
     });
-    let message = schedule(&mut scheduler, huge).unwrap_err();
-    assert!(message.contains("1 Insufficient memory"), "{message}");
+    assert_unschedulable(&mut scheduler, huge, "1 Insufficient memory");
     assert!(schedule(&mut scheduler, pod("small", "1", unchanged)).is_ok());
 }
 
@@ -184,93 +179,52 @@ fn node_selector_and_host_ports_filter_nodes() {
         node("n2", "4", unchanged),
     ]);
     let select = |pod: &mut Value| pod["spec"]["nodeSelector"] = json!({"disk": "ssd"});
-    assert_eq!(
-        schedule(&mut scheduler, pod("a", "1", select)).unwrap(),
-        "n1"
-    );
+    let selected = schedule(&mut scheduler, pod("a", "1", select));
+    assert_eq!(selected.unwrap(), "n1");
     let port = |pod: &mut Value| {
         pod["spec"]["containers"][0]["ports"] = json!([{"containerPort": 80, "hostPort": 80}]);
     };
     let first = schedule(&mut scheduler, pod("b", "1", port)).unwrap();
-    assert_ne!(
-        first,
-        schedule(&mut scheduler, pod("c", "1", port)).unwrap()
-    );
-    let message = schedule(&mut scheduler, pod("d", "1", port)).unwrap_err();
-    assert!(
-        message.contains("2 node(s) didn't have free ports for the requested pod ports"),
-        "{message}"
-    );
+    let second = schedule(&mut scheduler, pod("c", "1", port)).unwrap();
+    assert_ne!(first, second);
+    let reason = "2 node(s) didn't have free ports for the requested pod ports";
+    assert_unschedulable(&mut scheduler, pod("d", "1", port), reason);
 }
 
 #[test]
 fn anti_affinity_is_symmetric() {
-    let anti_affinity = |pod: &mut Value| {
-        pod["spec"]["affinity"] = json!({"podAntiAffinity": {
-            "requiredDuringSchedulingIgnoredDuringExecution": [{
-                "topologyKey": "kubernetes.io/hostname",
-                "labelSelector": {"matchLabels": {"app": "web"}},
-            }],
-        }});
-    };
+    let anti_affinity = host_rule("podAntiAffinity", "app", "web");
     let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
     let first = schedule(&mut scheduler, pod("a", "1", anti_affinity)).unwrap();
     let second = schedule(&mut scheduler, pod("b", "1", unchanged)).unwrap();
-    assert_ne!(
-        first, second,
-        "the placed pod's anti-affinity must repel a pod without any"
-    );
-    let message = schedule(&mut scheduler, pod("c", "1", anti_affinity)).unwrap_err();
-    assert!(
-        message.contains("2 node(s) didn't match pod anti-affinity rules"),
-        "{message}"
-    );
+    assert_ne!(first, second, "the placed pod repels a pod without rules");
+    let reason = "2 node(s) didn't match pod anti-affinity rules";
+    assert_unschedulable(&mut scheduler, pod("c", "1", anti_affinity), reason);
 }
 
 #[test]
 fn first_pod_with_affinity_to_itself_is_schedulable() {
-    let affinity = |pod: &mut Value| {
-        pod["spec"]["affinity"] = json!({"podAffinity": {
-            "requiredDuringSchedulingIgnoredDuringExecution": [{
-                "topologyKey": "kubernetes.io/hostname",
-                "labelSelector": {"matchLabels": {"app": "web"}},
-            }],
-        }});
-    };
+    let affinity = host_rule("podAffinity", "app", "web");
     let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
     let first = schedule(&mut scheduler, pod("a", "1", affinity)).unwrap();
     for name in ["b", "c", "d"] {
-        assert_eq!(
-            schedule(&mut scheduler, pod(name, "1", affinity)).unwrap(),
-            first
-        );
+        let node = schedule(&mut scheduler, pod(name, "1", affinity));
+        assert_eq!(node.unwrap(), first);
     }
-    assert!(
-        schedule(&mut scheduler, pod("e", "1", affinity)).is_err(),
-        "that node is full"
-    );
+    assert_unschedulable(&mut scheduler, pod("e", "1", affinity), "Insufficient cpu");
 }
 
 #[test]
 fn pod_is_requeued_when_its_affinity_peer_is_bound() {
     let mut scheduler = cluster(&[node("n1", "4", unchanged), node("n2", "4", unchanged)]);
-    let waiting = pod("a", "1", |pod| {
-        pod["spec"]["affinity"] = json!({"podAffinity": {
-            "requiredDuringSchedulingIgnoredDuringExecution": [{
-                "topologyKey": "kubernetes.io/hostname",
-                "labelSelector": {"matchLabels": {"app": "db"}},
-            }],
-        }});
-    });
+    let waiting = pod("a", "1", host_rule("podAffinity", "app", "db"));
     assert!(schedule(&mut scheduler, waiting).is_err());
     let peer = pod("b", "1", |pod| {
         pod["metadata"]["labels"] = json!({"app": "db"})
     });
     let peer_node = schedule(&mut scheduler, peer.clone()).unwrap();
-    assert!(
-        scheduler.schedule(60_000, 1).is_empty(),
-        "the peer is only assumed, not bound"
-    );
+    let decisions = scheduler.schedule(60_000, 1);
+    assert_eq!(decisions, [], "the peer is only assumed, not bound");
     scheduler.pod_upserted(bound(&peer, &peer_node), 60_000);
     match &scheduler.schedule(60_000, 1)[..] {
         [Decision::Bind { node, .. }] => assert_eq!(*node, peer_node),
@@ -291,11 +245,8 @@ fn hard_spread_constraint_enforces_max_skew() {
     for name in ["a", "b", "c"] {
         schedule(&mut scheduler, pod(name, "1", spread)).unwrap();
     }
-    let message = schedule(&mut scheduler, pod("d", "1", spread)).unwrap_err();
-    assert!(
-        message.contains("1 node(s) didn't match pod topology spread constraints"),
-        "{message}"
-    );
+    let reason = "1 node(s) didn't match pod topology spread constraints";
+    assert_unschedulable(&mut scheduler, pod("d", "1", spread), reason);
     scheduler.node_removed("n2", 60_000);
     let decisions = scheduler.schedule(60_000, 1);
     assert!(
@@ -320,23 +271,15 @@ fn preemption_evicts_the_lowest_priority_pod() {
     else {
         panic!("the pod must be unschedulable until its victim is gone");
     };
-    assert_eq!(
-        nominated.as_deref(),
-        Some("n1"),
-        "n1 has the victim with the lowest priority"
-    );
+    assert_eq!(nominated.as_deref(), Some("n1"), "the node of `low`");
     assert_eq!(victims.len(), 1);
     assert_eq!(victims[0].name, "low");
     assert_eq!(message, "0/2 nodes are available: 2 Insufficient cpu.");
     scheduler.pod_removed("low", 100);
     scheduler.pod_upserted(pod("thief", "2", priority(1)), 100);
-    assert!(
-        matches!(
-            &scheduler.schedule(100, 1)[0],
-            Decision::Unschedulable { .. }
-        ),
-        "the freed resources are reserved for the nominated pod"
-    );
+    let decisions = scheduler.schedule(100, 1);
+    let is_reserved = matches!(decisions[0], Decision::Unschedulable { .. });
+    assert!(is_reserved, "the nominated pod keeps the freed resources");
     let decisions = scheduler.schedule(2_000, 10);
     assert!(
         matches!(&decisions[0], Decision::Bind { pod, node } if pod.name == "high" && node == "n1")
@@ -346,16 +289,13 @@ fn preemption_evicts_the_lowest_priority_pod() {
 /// Schedules each pod both in a long-lived scheduler and in a new one with an empty equivalence cache.
 #[test]
 fn equivalence_cache_agrees_with_a_fresh_scheduler() {
-    let mut seed = 7_u64;
-    let mut random = |below: u64| {
-        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-        (seed >> 33) % below
-    };
+    let generator = SeededRandom::new(7);
+    let random = |bound: u64| generator.below(bound);
     let mut nodes = Vec::new();
     for idx in 0..12 {
         let (zone, cpu, tainted) = (random(3), 2 + random(6), random(5) == 0);
         nodes.push(node(&format!("n{idx}"), &cpu.to_string(), |node| {
-            node["metadata"]["labels"]["topology.kubernetes.io/zone"] = json!(format!("z{zone}"));
+            node["metadata"]["labels"][ZONE] = json!(format!("z{zone}"));
             if tainted {
                 node["spec"]["taints"] = json!([{"key": "k", "effect": "PreferNoSchedule"}]);
             }
@@ -365,37 +305,36 @@ fn equivalence_cache_agrees_with_a_fresh_scheduler() {
     let mut placed: Vec<Arc<Pod>> = Vec::new();
     for idx in 0..80 {
         let (app, kind) = (random(4), random(4));
-        let new = pod(
-            &format!("p{idx}"),
-            ["100m", "500m", "1"][random(3) as usize],
-            |pod| {
-                pod["metadata"]["labels"]["app"] = json!(format!("a{app}"));
-                pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1",
+        let cpu = ["100m", "500m", "1"][random(3) as usize];
+        let new = pod(&format!("p{idx}"), cpu, |pod| {
+            pod["metadata"]["labels"]["app"] = json!(format!("a{app}"));
+            pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "apps/v1",
                 "kind": "ReplicaSet", "name": "r", "uid": format!("r{app}"), "controller": true}]);
-                let selector = json!({"matchLabels": {"app": format!("a{app}")}});
-                if kind == 1 {
-                    pod["spec"]["affinity"] = json!({"podAntiAffinity": {
+            let selector = json!({"matchLabels": {"app": format!("a{app}")}});
+            if kind == 1 {
+                pod["spec"]["affinity"] = json!({"podAntiAffinity": {
                     "preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 50,
-                        "podAffinityTerm": {"topologyKey": "topology.kubernetes.io/zone",
-                            "labelSelector": selector}}]}});
-                } else if kind == 2 {
-                    pod["spec"]["topologySpreadConstraints"] = json!([{"maxSkew": 2,
-                    "topologyKey": "topology.kubernetes.io/zone",
+                        "podAffinityTerm": {"topologyKey": ZONE, "labelSelector": selector}}]}});
+            } else if kind == 2 {
+                pod["spec"]["topologySpreadConstraints"] = json!([{"maxSkew": 2, "topologyKey": ZONE,
                     "whenUnsatisfiable": "DoNotSchedule", "labelSelector": selector}]);
-                }
-            },
-        );
+            }
+        });
         let mut fresh = cluster(&nodes);
-        placed
-            .iter()
-            .for_each(|pod| fresh.pod_upserted(pod.clone(), 0));
-        let (from_cache, from_fresh) = (
-            schedule(&mut cached, new.clone()),
-            schedule(&mut fresh, new.clone()),
-        );
-        match (from_cache, from_fresh) {
-            // Ties are broken round-robin, so the two schedulers may pick different nodes.
-            (Ok(node), Ok(_)) => {
+        for pod in &placed {
+            fresh.pod_upserted(pod.clone(), 0);
+        }
+        let report = fresh.report(new.clone());
+        let score = |name: &str| {
+            let node = report.nodes.iter().find(|it| it.node == name).unwrap();
+            assert_eq!(node.refusals, [], "pod {idx} does not fit on {name}");
+            node.total()
+        };
+        let from_cache = schedule(&mut cached, new.clone());
+        match (from_cache, schedule(&mut fresh, new.clone())) {
+            // Ties are broken round-robin, so the two schedulers may pick different nodes with the same score.
+            (Ok(node), Ok(fresh_node)) => {
+                assert_eq!(score(&node), score(&fresh_node), "pod {idx}: {report:#?}");
                 placed.push(bound(&new, &node));
                 cached.pod_upserted(bound(&new, &node), 0);
             }

@@ -69,10 +69,8 @@ fn preemption_prefers_victims_without_a_disruption_budget() {
     scheduler.budget_changed("default", "b", Some(budget));
     let urgent = pod("urgent", "1", json!({"priority": 10}));
     let (_, node, victims) = schedule(&mut scheduler, urgent);
-    assert_eq!(
-        (node.as_deref(), victims),
-        (Some("n2"), vec!["free".to_owned()])
-    );
+    assert_eq!(node.as_deref(), Some("n2"));
+    assert_eq!(victims, ["free"]);
 }
 
 #[test]
@@ -90,10 +88,8 @@ fn preemption_policy_never_and_equal_priority_prevent_preemption() {
     );
     let equal = pod("equal", "1", json!({"priority": 1}));
     let (message, _, _) = schedule(&mut scheduler, equal);
-    assert!(
-        message.ends_with("2 No preemption victims found for incoming pod."),
-        "{message}"
-    );
+    let expected = "2 No preemption victims found for incoming pod.";
+    assert!(message.ends_with(expected), "{message}");
 }
 
 #[test]
@@ -168,10 +164,7 @@ fn most_allocated_profile_packs_pods() {
     assert_eq!(node.as_deref(), Some("n2"));
     let unknown = pod("c", "500m", json!({"schedulerName": "other-scheduler"}));
     scheduler.pod_upserted(unknown, 0);
-    assert!(
-        !scheduler.has_work(),
-        "pods of other schedulers are ignored"
-    );
+    assert!(!scheduler.has_work(), "another scheduler's pod is ignored");
     for (plugin, weight) in [("NodePorts", 2), ("ImageLocality", 30_000_000)] {
         let weights = BTreeMap::from([(plugin.to_owned(), weight)]);
         assert!(Profile::new("p", Strategy::default(), &none, &weights).is_err());

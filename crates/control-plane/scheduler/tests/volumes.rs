@@ -4,9 +4,13 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
 use kontiki_scheduler::{Decision, Scheduler};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+
+fn typed<T: DeserializeOwned>(object: Value) -> Arc<T> {
+    Arc::new(serde_json::from_value(object).unwrap())
+}
 
 /// Two nodes in two zones, and the StorageClasses `later` (dynamic provisioning) and `static` (no provisioner).
 fn cluster() -> Scheduler {
@@ -17,7 +21,7 @@ fn cluster() -> Scheduler {
             "metadata": {"name": name, "labels": labels}, "spec": {},
             "status": {"allocatable": {"cpu": "4", "memory": "16Gi", "pods": "110"}},
         });
-        scheduler.node_upserted(Arc::new(serde_json::from_value(node).unwrap()), 0);
+        scheduler.node_upserted(typed(node), 0);
     }
     for (name, provisioner) in [
         ("later", "disks.example.com"),
@@ -25,19 +29,27 @@ fn cluster() -> Scheduler {
     ] {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner,
             "volumeBindingMode": "WaitForFirstConsumer"});
-        let class = serde_json::from_value(class).unwrap();
-        scheduler.storage_class_changed(name, Some(Arc::new(class)), 0);
+        scheduler.storage_class_changed(name, Some(typed(class)), 0);
     }
     scheduler
 }
 
-fn claim(scheduler: &mut Scheduler, spec: Value, phase: &str) {
-    let claim = json!({
-        "metadata": {"name": "data", "namespace": "default", "uid": "c"},
-        "spec": spec, "status": {"phase": phase},
-    });
-    let claim = serde_json::from_value(claim).unwrap();
-    scheduler.claim_changed("default", "data", Some(Arc::new(claim)), 0);
+/// Like `cluster`, with the claim `data`.
+fn cluster_with(mut claim: Value) -> Scheduler {
+    claim["metadata"]["name"] = json!("data");
+    claim["metadata"]["namespace"] = json!("default");
+    claim["metadata"]["uid"] = json!("c");
+    let mut scheduler = cluster();
+    scheduler.claim_changed("default", "data", Some(typed(claim)), 0);
+    scheduler
+}
+
+fn claim(spec: Value, phase: &str) -> Value {
+    json!({"spec": spec, "status": {"phase": phase}})
+}
+
+fn pending_claim(class: &str) -> Value {
+    claim(json!({"storageClassName": class}), "Pending")
 }
 
 fn volume(scheduler: &mut Scheduler, labels: Value, host: Option<&str>) {
@@ -53,21 +65,19 @@ fn volume(scheduler: &mut Scheduler, labels: Value, host: Option<&str>) {
                 [{"key": "kubernetes.io/hostname", "operator": "In", "values": [host]}],
         }]}});
     }
-    let volume = serde_json::from_value(volume).unwrap();
-    scheduler.volume_changed("v", Some(Arc::new(volume)), 0);
+    scheduler.volume_changed("v", Some(typed(volume)), 0);
 }
 
-fn pod(name: &str) -> Pod {
+fn pod(name: &str) -> Value {
     let volumes = json!([{"name": "d", "persistentVolumeClaim": {"claimName": "data"}}]);
-    serde_json::from_value(json!({
+    json!({
         "metadata": {"name": name, "namespace": "default", "uid": name},
         "spec": {"containers": [{"name": "c"}], "volumes": volumes},
-    }))
-    .unwrap()
+    })
 }
 
 fn schedule(scheduler: &mut Scheduler, name: &str) -> Result<String, String> {
-    scheduler.pod_upserted(Arc::new(pod(name)), 0);
+    scheduler.pod_upserted(typed(pod(name)), 0);
     match scheduler.schedule(0, 1).pop().unwrap() {
         Decision::Bind { node, .. } => Ok(node),
         Decision::Unschedulable { message, .. } => {
@@ -88,29 +98,17 @@ fn filter_error(reason: &str) -> Result<String, String> {
 
 #[test]
 fn claim_must_exist_and_be_bound_or_wait_for_first_consumer() {
-    let mut scheduler = cluster();
     let missing = pre_filter_error("persistentvolumeclaim \"data\" not found");
-    assert_eq!(schedule(&mut scheduler, "p"), missing);
-    let mut scheduler = cluster();
-    claim(
-        &mut scheduler,
-        json!({"storageClassName": "unknown"}),
-        "Pending",
-    );
+    assert_eq!(schedule(&mut cluster(), "p"), missing);
+
+    let mut scheduler = cluster_with(pending_claim("unknown"));
     let unbound = pre_filter_error("pod has unbound immediate PersistentVolumeClaims");
     assert_eq!(schedule(&mut scheduler, "p"), unbound);
-    let mut scheduler = cluster();
-    claim(
-        &mut scheduler,
-        json!({"storageClassName": "later"}),
-        "Pending",
-    );
-    assert!(schedule(&mut scheduler, "p").is_ok());
-    let mut scheduler = cluster();
-    let terminating = json!({"metadata": {"name": "data", "namespace": "default",
-        "deletionTimestamp": "2026-01-01T00:00:00Z"}});
-    let terminating = serde_json::from_value(terminating).unwrap();
-    scheduler.claim_changed("default", "data", Some(Arc::new(terminating)), 0);
+
+    assert!(schedule(&mut cluster_with(pending_claim("later")), "p").is_ok());
+
+    let terminating = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+    let mut scheduler = cluster_with(terminating);
     let terminating = pre_filter_error("persistentvolumeclaim \"data\" is being deleted");
     assert_eq!(schedule(&mut scheduler, "p"), terminating);
 }
@@ -118,8 +116,7 @@ fn claim_must_exist_and_be_bound_or_wait_for_first_consumer() {
 #[test]
 fn pod_follows_node_affinity_and_zone_of_a_bound_volume() {
     let bound = json!({"storageClassName": "static", "volumeName": "v"});
-    let mut scheduler = cluster();
-    claim(&mut scheduler, bound.clone(), "Bound");
+    let mut scheduler = cluster_with(claim(bound.clone(), "Bound"));
     let gone =
         filter_error("node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)");
     assert_eq!(schedule(&mut scheduler, "p"), gone);
@@ -128,8 +125,7 @@ fn pod_follows_node_affinity_and_zone_of_a_bound_volume() {
         (json!({"topology.kubernetes.io/zone": "b"}), None, "n2"),
         (json!({"topology.kubernetes.io/zone": "x__a"}), None, "n1"),
     ] {
-        let mut scheduler = cluster();
-        claim(&mut scheduler, bound.clone(), "Bound");
+        let mut scheduler = cluster_with(claim(bound.clone(), "Bound"));
         volume(&mut scheduler, labels.clone(), host);
         let node = schedule(&mut scheduler, "p");
         assert_eq!(node.as_deref(), Ok(expected), "{labels} {host:?}");
@@ -140,26 +136,19 @@ fn pod_follows_node_affinity_and_zone_of_a_bound_volume() {
 fn static_class_needs_an_available_volume() {
     let spec = json!({"storageClassName": "static", "accessModes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": "1Gi"}}});
-    let mut scheduler = cluster();
-    claim(&mut scheduler, spec.clone(), "Pending");
+    let mut scheduler = cluster_with(claim(spec.clone(), "Pending"));
     let none = filter_error("node(s) didn't find available persistent volumes to bind");
     assert_eq!(schedule(&mut scheduler, "p"), none);
-    let mut scheduler = cluster();
-    claim(&mut scheduler, spec, "Pending");
+    let mut scheduler = cluster_with(claim(spec, "Pending"));
     volume(&mut scheduler, json!({}), Some("n2"));
     assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok("n2"));
 }
 
 #[test]
 fn static_claim_moves_to_a_node_with_an_available_volume() {
-    let mut scheduler = cluster();
-    let claim = json!({
-        "metadata": {"name": "data", "namespace": "default",
-            "annotations": {"volume.kubernetes.io/selected-node": "n1"}},
-        "spec": {"storageClassName": "static"}, "status": {"phase": "Pending"},
-    });
-    let claim = serde_json::from_value(claim).unwrap();
-    scheduler.claim_changed("default", "data", Some(Arc::new(claim)), 0);
+    let mut claim = pending_claim("static");
+    claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
+    let mut scheduler = cluster_with(claim);
     volume(&mut scheduler, json!({}), Some("n2"));
     assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok("n2"));
     // The volume is deleted before the claim is bound, so the pod is requeued.
@@ -171,16 +160,14 @@ fn static_claim_moves_to_a_node_with_an_available_volume() {
 
 #[test]
 fn pod_waiting_for_volumes_is_preempted_without_eviction() {
-    let mut scheduler = cluster();
-    let spec = json!({"storageClassName": "later"});
-    claim(&mut scheduler, spec, "Pending");
+    let mut scheduler = cluster_with(pending_claim("later"));
     let large = |name: &str, extra_spec: Value| {
-        let mut large = serde_json::to_value(pod(name)).unwrap();
+        let mut large = pod(name);
         large["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "3"}});
         for (field, value) in extra_spec.as_object().unwrap() {
             large["spec"][field] = value.clone();
         }
-        Arc::new(serde_json::from_value::<Pod>(large).unwrap())
+        typed(large)
     };
     let kept = json!({"nodeName": "n2", "priority": 9, "volumes": []});
     scheduler.pod_upserted(large("kept", kept), 0);
@@ -204,9 +191,8 @@ fn pod_waiting_for_volumes_is_preempted_without_eviction() {
 
 #[test]
 fn read_write_once_pod_claim_is_not_shared() {
-    let mut scheduler = cluster();
     let spec = json!({"storageClassName": "later", "accessModes": ["ReadWriteOncePod"]});
-    claim(&mut scheduler, spec, "Pending");
+    let mut scheduler = cluster_with(claim(spec, "Pending"));
     assert!(schedule(&mut scheduler, "first").is_ok());
     let taken = filter_error(
         "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod",
@@ -217,34 +203,26 @@ fn read_write_once_pod_claim_is_not_shared() {
 #[test]
 fn node_where_provisioning_failed_is_avoided() {
     for (failed_node, expected) in [("n1", "n2"), ("n2", "n1")] {
-        let mut scheduler = cluster();
         let annotation = format!("2026-01-01T00:00:00Z {failed_node}");
-        let claim = json!({
-            "metadata": {"name": "data", "namespace": "default",
-                "annotations": {"storage.kontiki.io/refusing-nodes": annotation}},
-            "spec": {"storageClassName": "later"}, "status": {"phase": "Pending"},
-        });
-        let claim = serde_json::from_value(claim).unwrap();
-        scheduler.claim_changed("default", "data", Some(Arc::new(claim)), 0);
+        let mut claim = pending_claim("later");
+        claim["metadata"]["annotations"] = json!({"storage.kontiki.io/refusing-nodes": annotation});
+        let mut scheduler = cluster_with(claim);
         assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok(expected));
     }
 }
 
 #[test]
 fn csi_storage_capacity_filters_nodes() {
-    let mut scheduler = cluster();
     let spec = json!({"storageClassName": "later", "resources": {"requests": {"storage": "2Gi"}}});
-    claim(&mut scheduler, spec, "Pending");
+    let mut scheduler = cluster_with(claim(spec, "Pending"));
     let name = "disks.example.com";
     let driver = json!({"metadata": {"name": name}, "spec": {"storageCapacity": true}});
-    let driver = serde_json::from_value(driver).unwrap();
-    scheduler.csi_driver_changed(name, Some(&driver), 0);
+    scheduler.csi_driver_changed(name, Some(&typed(driver)), 0);
     for (zone, capacity) in [("a", "1Gi"), ("b", "3Gi")] {
         let topology = json!({"matchLabels": {"topology.kubernetes.io/zone": zone}});
         let storage_capacity = json!({"metadata": {"name": zone}, "storageClassName": "later",
             "capacity": capacity, "nodeTopology": topology});
-        let storage_capacity = serde_json::from_value(storage_capacity).unwrap();
-        scheduler.storage_capacity_changed("default", zone, Some(&storage_capacity), 0);
+        scheduler.storage_capacity_changed("default", zone, Some(&typed(storage_capacity)), 0);
     }
     assert_eq!(schedule(&mut scheduler, "p").as_deref(), Ok("n2"));
 }

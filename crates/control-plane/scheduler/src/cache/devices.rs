@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 pub use allocate::allocate;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceClass, DeviceRequest, ResourceClaim, ResourceSlice,
+    AllocationResult, DeviceClass, DeviceRequest, DeviceSubRequest, ResourceClaim, ResourceSlice,
 };
 use kontiki_apimachinery::volumes::NodeRef;
 use kontiki_kinds::resource::devices::{Behind, CONSUMERS, behind, entries, is_reserved_for};
@@ -56,13 +56,8 @@ pub struct ParsedClass {
 #[derive(Debug)]
 pub struct Claim {
     pub object: Arc<ResourceClaim>,
-    requests: Vec<Request>,
-}
-
-/// A device request. The first of its alternatives that can be satisfied is used.
-#[derive(Debug)]
-struct Request {
-    alternatives: Vec<Alternative>,
+    /// For each request, its alternatives. The first one that can be satisfied is used.
+    requests: Vec<Vec<Alternative>>,
 }
 
 #[derive(Debug)]
@@ -107,14 +102,9 @@ pub struct Grant {
 impl Claim {
     fn new(object: Arc<ResourceClaim>) -> Self {
         let devices = object.spec.devices.as_ref();
-        let requests = devices
-            .into_iter()
-            .flat_map(|it| it.requests.iter().flatten());
-        let requests = requests.map(|request| Request {
-            alternatives: alternatives(request),
-        });
+        let requests = devices.and_then(|it| it.requests.as_deref());
         Self {
-            requests: requests.collect(),
+            requests: requests.into_iter().flatten().map(alternatives).collect(),
             object,
         }
     }
@@ -144,7 +134,7 @@ fn alternatives(request: &DeviceRequest) -> Vec<Alternative> {
         }];
     }
     let alternatives = request.first_available.iter().flatten();
-    let alternative = |it: &k8s_openapi::api::resource::v1::DeviceSubRequest| Alternative {
+    let alternative = |it: &DeviceSubRequest| Alternative {
         name: format!("{}/{}", request.name, it.name),
         class: it.device_class_name.clone(),
         selectors: Selector::compile_all(it.selectors.as_deref()),
@@ -158,9 +148,9 @@ fn alternatives(request: &DeviceRequest) -> Vec<Alternative> {
 fn exclusive_devices(allocation: &AllocationResult) -> impl Iterator<Item = DeviceId> {
     let devices = allocation.devices.as_ref();
     let results = devices
-        .into_iter()
-        .flat_map(|it| it.results.iter().flatten());
-    let exclusive = results.filter(|result| result.admin_access != Some(true));
+        .and_then(|it| it.results.as_deref())
+        .unwrap_or_default();
+    let exclusive = results.iter().filter(|it| it.admin_access != Some(true));
     exclusive.map(|it| (it.driver.clone(), it.pool.clone(), it.device.clone()))
 }
 
@@ -213,10 +203,7 @@ impl Devices {
     pub fn set_claim(&mut self, key: (&str, &str), claim: Option<Arc<ResourceClaim>>) {
         let key = (key.0.to_owned(), key.1.to_owned());
         let claim = claim.map(|claim| Arc::new(Claim::new(claim)));
-        if claim
-            .as_ref()
-            .is_none_or(|claim| claim.allocation().is_some())
-        {
+        if claim.as_ref().is_none_or(|it| it.allocation().is_some()) {
             self.assumed.remove(&key);
         }
         set_or_remove(&mut self.claims, key, claim);
@@ -266,11 +253,7 @@ impl Devices {
                     "resource claim {namespace}/{name} is in the process of being allocated"
                 ));
             }
-            for alternative in claim
-                .requests
-                .iter()
-                .flat_map(|request| &request.alternatives)
-            {
+            for alternative in claim.requests.iter().flatten() {
                 if !self.classes.contains_key(&alternative.class) {
                     let (request, class) = (&alternative.name, &alternative.class);
                     return Err(format!(
@@ -294,25 +277,22 @@ impl Devices {
         let Ok(pod_claims) = self.pod_claims(pod) else {
             return Vec::new();
         };
-        let name = |claim: &Claim| claim.object.metadata.name.clone().unwrap_or_default();
-        let unreserved = |claim: &&Arc<Claim>| !is_reserved_for(&claim.object, &pod.uid);
-        let allocated = pod_claims
-            .allocated
-            .iter()
-            .filter(unreserved)
-            .map(|claim| Grant {
-                claim: name(claim),
-                allocation: None,
-            });
-        let mut claim_updates: Vec<Grant> = allocated.collect();
-        if let Ok(Some(results)) = allocate(self, &pod_claims, node) {
-            let new = pod_claims.pending.iter().zip(results);
-            claim_updates.extend(new.map(|(claim, result)| Grant {
-                claim: name(claim),
-                allocation: Some(result),
-            }));
+        let mut updates = Vec::new();
+        let mut push = |claim: &Claim, allocation| {
+            let claim = claim.object.metadata.name.clone().unwrap_or_default();
+            updates.push(Grant { claim, allocation });
+        };
+        for claim in &pod_claims.allocated {
+            if !is_reserved_for(&claim.object, &pod.uid) {
+                push(claim, None);
+            }
         }
-        claim_updates
+        if let Ok(Some(results)) = allocate(self, &pod_claims, node) {
+            for (claim, result) in pod_claims.pending.iter().zip(results) {
+                push(claim, Some(result));
+            }
+        }
+        updates
     }
 
     /// Marks these devices as allocated to a pod.

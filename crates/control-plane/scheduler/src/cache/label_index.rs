@@ -45,14 +45,13 @@ impl<T> LabelIndex<T> {
 
     /// The items that a node with these labels may be able to reach. The caller must still check each one.
     pub fn candidates<'a>(&'a self, labels: &Labels) -> impl Iterator<Item = &'a T> {
-        let items = self.items.iter().filter_map(move |(key, values)| {
-            let value = if key.is_empty() {
-                ""
-            } else {
-                labels.get(key)?.as_str()
-            };
-            values.get(value)
-        });
+        let items = self
+            .items
+            .iter()
+            .filter_map(move |(key, values)| match key.as_str() {
+                "" => values.get(""),
+                _ => values.get(labels.get(key)?),
+            });
         items.flat_map(BTreeMap::values)
     }
 }

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ContainerImage, Node, Taint};
+use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeSpec, Taint};
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_apimachinery::pod::host_ports::HostPort;
 use kontiki_apimachinery::pod::requests::{Resources, units};
 use kontiki_apimachinery::volumes::NodeRef;
@@ -94,10 +95,7 @@ impl NodeTable {
         if let Some(slot) = self.slots.get(name) {
             return *slot as usize;
         }
-        let slot = self
-            .free
-            .pop()
-            .map_or(self.nodes.len(), |slot| slot as usize);
+        let slot = self.free.pop().unwrap_or(self.nodes.len() as u32) as usize;
         if slot == self.nodes.len() {
             self.nodes.push(None);
             self.allocatable.push(Resources::default());
@@ -138,20 +136,18 @@ impl NodeTable {
         }
     }
 
+    fn spec(&self, slot: usize) -> Option<&NodeSpec> {
+        self.nodes[slot].as_ref()?.spec.as_ref()
+    }
+
     pub fn taints(&self, slot: usize) -> &[Taint] {
-        let spec = self.nodes[slot]
-            .as_ref()
-            .and_then(|node| node.spec.as_ref());
-        spec.and_then(|spec| spec.taints.as_deref())
-            .unwrap_or_default()
+        let taints = self.spec(slot).and_then(|spec| spec.taints.as_deref());
+        taints.unwrap_or_default()
     }
 
     /// Whether the node is cordoned.
     pub fn unschedulable(&self, slot: usize) -> bool {
-        let spec = self.nodes[slot]
-            .as_ref()
-            .and_then(|node| node.spec.as_ref());
-        spec.and_then(|spec| spec.unschedulable) == Some(true)
+        self.spec(slot).and_then(|spec| spec.unschedulable) == Some(true)
     }
 
     /// Adds or replaces a node. Returns whether any field that affects scheduling has changed.
@@ -166,9 +162,7 @@ impl NodeTable {
             }
         };
         if changed {
-            let status = node.status.as_ref();
-            let allocatable =
-                status.and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref()));
+            let allocatable = allocatable(&node);
             self.allocatable[slot] = Resources::from_quantities(allocatable);
             self.allocatable_pods[slot] = allocatable
                 .and_then(|list| list.get("pods"))
@@ -281,30 +275,25 @@ impl NodeTable {
     }
 }
 
-type SchedulingFields<'a> = (
-    Option<&'a Labels>,
-    Option<&'a [Taint]>,
-    Option<bool>,
-    Option<&'a BTreeMap<String, k8s_openapi::apimachinery::pkg::api::resource::Quantity>>,
-);
+fn allocatable(node: &Node) -> Option<&BTreeMap<String, Quantity>> {
+    let status = node.status.as_ref()?;
+    status.allocatable.as_ref().or(status.capacity.as_ref())
+}
 
 /// The fields of a node that affect scheduling. Heartbeats and conditions must not requeue pending pods.
-fn scheduling_fields(node: &Node) -> SchedulingFields<'_> {
+fn scheduling_fields(node: &Node) -> impl PartialEq + '_ {
     let spec = node.spec.as_ref();
-    let status = node.status.as_ref();
     (
         node.metadata.labels.as_ref(),
         spec.and_then(|spec| spec.taints.as_deref()),
         spec.and_then(|spec| spec.unschedulable),
-        status.and_then(|status| status.allocatable.as_ref().or(status.capacity.as_ref())),
+        allocatable(node),
     )
 }
 
 fn images(node: Option<&Node>) -> &[ContainerImage] {
-    let status = node.and_then(|node| node.status.as_ref());
-    status
-        .and_then(|status| status.images.as_deref())
-        .unwrap_or_default()
+    let images = node.and_then(|node| node.status.as_ref()?.images.as_deref());
+    images.unwrap_or_default()
 }
 
 fn image_sizes(node: Option<&Node>) -> impl Iterator<Item = (&String, i64)> {

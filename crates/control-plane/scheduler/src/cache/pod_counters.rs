@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::cache::sparse_counts::SparseCounts;
 use crate::cache::topology_column::TopologyColumn;
 use crate::cache::topology_counts::TopologyCounts;
-use crate::pod_info::selector::Labels;
+use crate::pod_info::selector::{Labels, Selector};
 use crate::pod_info::{AffinityTerm, PodInfo, PodSet};
 
 /// Maximum number of counters. At this limit all are dropped, and rebuilt on demand.
@@ -27,16 +27,8 @@ pub struct CounterKey {
 }
 
 impl CounterKey {
-    /// The pods that match one affinity or anti-affinity term.
-    pub fn for_term(term: &AffinityTerm) -> Self {
-        Self {
-            sets: vec![term.pods.clone()],
-            skip_terminating: false,
-        }
-    }
-
-    /// The pods that match all of the required affinity terms.
-    pub fn for_all_terms(terms: &[AffinityTerm]) -> Self {
+    /// The pods that match all of these affinity or anti-affinity terms.
+    pub fn for_terms(terms: &[AffinityTerm]) -> Self {
         Self {
             sets: terms.iter().map(|term| term.pods.clone()).collect(),
             skip_terminating: false,
@@ -110,11 +102,9 @@ pub struct PodCounters {
 fn is_in(namespaces: &BTreeMap<String, Labels>, set: &PodSet, pod: &PodInfo) -> bool {
     let empty = Labels::new();
     let namespace = pod.namespace();
-    let in_namespace = set.namespaces.contains(namespace)
-        || set
-            .namespace_selector
-            .as_ref()
-            .is_some_and(|selector| selector.matches(namespaces.get(namespace).unwrap_or(&empty)));
+    let selects = |it: &Selector| it.matches(namespaces.get(namespace).unwrap_or(&empty));
+    let in_namespace =
+        set.namespaces.contains(namespace) || set.namespace_selector.as_ref().is_some_and(selects);
     in_namespace && set.selector.matches(pod.labels().unwrap_or(&empty))
 }
 
@@ -129,15 +119,11 @@ impl PodCounters {
             return;
         }
         self.namespaces.insert(name.into(), labels);
-        let has_namespace_selector = |set: &Arc<PodSet>| set.namespace_selector.is_some();
-        if (self.counters.iter()).any(|(key, _)| key.sets.iter().any(has_namespace_selector)) {
+        let depends = |set: &Arc<PodSet>| set.namespace_selector.is_some();
+        if self.counters.iter().flat_map(|it| &it.0.sets).any(depends) {
             self.clear_counters();
         }
-        if self
-            .terms
-            .iter()
-            .any(|term| has_namespace_selector(&term.term.pods))
-        {
+        if self.terms.iter().any(|it| depends(&it.term.pods)) {
             self.clear_term_matches();
         }
     }
@@ -204,20 +190,15 @@ impl PodCounters {
     }
 
     fn term(&mut self, kind: TermKind, term: &AffinityTerm) -> &mut TopologyCounts {
-        let key = (kind, term.clone());
-        let id = match self.term_ids.get(&key) {
-            Some(id) => *id as usize,
-            None => {
-                self.terms.push(ExistingTerm {
-                    kind,
-                    term: term.clone(),
-                    pods: TopologyCounts::default(),
-                });
-                self.term_ids.insert(key, self.terms.len() as u32 - 1);
-                self.terms.len() - 1
-            }
-        };
-        &mut self.terms[id].pods
+        let id = *self
+            .term_ids
+            .entry((kind, term.clone()))
+            .or_insert_with(|| {
+                let (term, pods) = (term.clone(), TopologyCounts::default());
+                self.terms.push(ExistingTerm { kind, term, pods });
+                self.terms.len() as u32 - 1
+            });
+        &mut self.terms[id as usize].pods
     }
 
     /// Drops unused terms and empty groups once there are many, and all counters once there are too many. This invalidates

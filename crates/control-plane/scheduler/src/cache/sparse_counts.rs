@@ -18,12 +18,13 @@ pub struct SparseCounts {
 }
 
 impl SparseCounts {
+    fn find(&self, index: usize) -> Result<usize, usize> {
+        self.list.binary_search_by_key(&(index as u32), |it| it.0)
+    }
+
     pub fn get(&self, index: usize) -> u32 {
         if self.table.is_empty() {
-            let found = self
-                .list
-                .binary_search_by_key(&(index as u32), |(index, _)| *index);
-            return found.map_or(0, |idx| self.list[idx].1);
+            return self.find(index).map_or(0, |idx| self.list[idx].1);
         }
         self.table.get(index).copied().unwrap_or(0)
     }
@@ -34,10 +35,7 @@ impl SparseCounts {
 
     /// The non-zero counts, by ascending index.
     pub fn iter(&self) -> impl Iterator<Item = (usize, u32)> + '_ {
-        let list = self
-            .list
-            .iter()
-            .map(|(index, count)| (*index as usize, *count));
+        let list = self.list.iter().map(|&(index, n)| (index as usize, n));
         let table = self.table.iter().copied().enumerate();
         list.chain(table.filter(|(_, count)| *count > 0))
     }
@@ -68,20 +66,14 @@ impl SparseCounts {
             if self.len < MAX_SPARSE_LEN / 2
                 || self.table.len() > 2 * self.len * MAX_CELLS_PER_ENTRY
             {
-                let list = self
-                    .iter()
-                    .map(|(index, count)| (index as u32, count))
-                    .collect();
-                (self.list, self.table) = (list, Vec::new());
+                self.list = self.iter().map(|(index, n)| (index as u32, n)).collect();
+                self.table = Vec::new();
             }
         }
     }
 
     fn add_to_list(&mut self, index: usize, delta: i64) {
-        match self
-            .list
-            .binary_search_by_key(&(index as u32), |(index, _)| *index)
-        {
+        match self.find(index) {
             Ok(idx) => {
                 let count = &mut self.list[idx].1;
                 *count = count.saturating_add_signed(delta as i32);
@@ -139,10 +131,7 @@ mod tests {
         }
         assert!(was_table);
         reference.retain(|_, count| *count > 0);
-        let left: Vec<_> = counts
-            .iter()
-            .map(|(index, n)| (index, i64::from(n)))
-            .collect();
-        assert_eq!(left, reference.into_iter().collect::<Vec<_>>());
+        let actual = counts.iter().map(|(index, n)| (index, i64::from(n)));
+        assert_eq!(Vec::from_iter(actual), Vec::from_iter(reference));
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 pub const NO_DOMAIN: u32 = u32::MAX;
 
 /// The topology domain of each node, for one topology key.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct TopologyColumn {
     pub key: Arc<str>,
     /// Domain id per slot, or `NO_DOMAIN`.
@@ -26,13 +26,7 @@ impl TopologyColumn {
     pub fn new(key: Arc<str>) -> Self {
         Self {
             key,
-            ids: Vec::new(),
-            sizes: Vec::new(),
-            version: 0,
-            values: BTreeMap::new(),
-            names: Vec::new(),
-            free: Vec::new(),
-            n_labeled: 0,
+            ..Self::default()
         }
     }
 

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, PersistentVolume, PersistentVolumeClaim,
 };
-use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
+use k8s_openapi::api::storage::v1::{
+    CSIDriver, CSINode, CSINodeDriver, CSIStorageCapacity, StorageClass,
+};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::volumes::{
     SELECTED_NODE, allows, class_of, refusing_nodes, requested, volume_of,
@@ -106,7 +108,7 @@ impl Volumes {
 
     pub fn set_csi_node(&mut self, name: &str, node: Option<&CSINode>) {
         let drivers = node.into_iter().flat_map(|node| &node.spec.drivers);
-        let limit = |driver: &k8s_openapi::api::storage::v1::CSINodeDriver| {
+        let limit = |driver: &CSINodeDriver| {
             let count = driver.allocatable.as_ref()?.count?;
             Some((driver.name.clone(), i64::from(count)))
         };
@@ -125,17 +127,11 @@ impl Volumes {
 
     pub fn set_capacity(&mut self, key: (&str, &str), capacity: Option<&CSIStorageCapacity>) {
         let parsed = |capacity: &CSIStorageCapacity| {
-            let max_size = capacity
-                .maximum_volume_size
-                .as_ref()
-                .or(capacity.capacity.as_ref())?;
+            let max_size = capacity.maximum_volume_size.as_ref();
+            let max_size = max_size.or(capacity.capacity.as_ref())?;
             let topology = capacity.node_topology.as_ref()?;
-            let label = topology
-                .match_labels
-                .iter()
-                .flatten()
-                .next()
-                .map(|(key, value)| (key.clone(), value.clone()));
+            let first_label = topology.match_labels.iter().flatten().next();
+            let label = first_label.map(|(key, value)| (key.clone(), value.clone()));
             let capacity = StorageCapacity {
                 class: capacity.storage_class_name.clone(),
                 max_size: max_size.0.parse().ok()?,
@@ -205,10 +201,7 @@ impl Volumes {
             claims.push(claim);
         }
         claims.sort_by_key(|claim| requested(claim));
-        let states: Option<Vec<VolumeClaim>> = claims
-            .into_iter()
-            .map(|claim| self.claim_state(claim))
-            .collect();
+        let states: Option<_> = claims.into_iter().map(|it| self.claim_state(it)).collect();
         states.ok_or_else(|| "pod has unbound immediate PersistentVolumeClaims".into())
     }
 
@@ -256,14 +249,11 @@ fn index_label(volume: &PersistentVolume) -> Label {
 }
 
 fn missing_claim_message(pod: &PodInfo, name: &str) -> String {
-    let mut volumes = pod
-        .spec()
-        .and_then(|spec| spec.volumes.as_ref())
-        .into_iter()
-        .flatten();
-    let named =
-        |it: &k8s_openapi::api::core::v1::PersistentVolumeClaimVolumeSource| it.claim_name == name;
-    if volumes.any(|volume| volume.persistent_volume_claim.as_ref().is_some_and(named)) {
+    let mut sources = pod
+        .volumes()
+        .iter()
+        .flat_map(|it| &it.persistent_volume_claim);
+    if sources.any(|source| source.claim_name == name) {
         return format!("persistentvolumeclaim \"{name}\" not found");
     }
     format!(

@@ -61,10 +61,8 @@ impl Workloads {
         if let Some(selector) = selector
             && let Some(label) = first_label(namespace, &selector)
         {
-            self.services_by_label
-                .entry(label)
-                .or_default()
-                .insert(name.to_owned());
+            let names = self.services_by_label.entry(label).or_default();
+            names.insert(name.to_owned());
             self.services.insert(key, selector);
         }
     }

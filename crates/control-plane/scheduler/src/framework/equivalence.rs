@@ -30,12 +30,10 @@ pub struct RejectionTable(Vec<(usize, Rejection)>);
 impl RejectionTable {
     /// Returns the code of a plugin's rejection, and adds the rejection if it is new.
     pub fn code(&mut self, plugin: usize, rejection: Rejection) -> u16 {
-        let existing = self
-            .0
-            .iter()
-            .position(|it| it.0 == plugin && it.1 == rejection);
+        let entry = (plugin, rejection);
+        let existing = self.0.iter().position(|it| *it == entry);
         let idx = existing.unwrap_or_else(|| {
-            self.0.push((plugin, rejection));
+            self.0.push(entry);
             self.0.len() - 1
         });
         u16::try_from(idx + usize::from(FIRST_REJECTION)).unwrap_or(u16::MAX)
@@ -68,11 +66,8 @@ pub struct EquivalenceClass {
 
 /// Indexes of the `Scope::Node` plugins that score.
 pub fn node_scorers() -> impl Iterator<Item = usize> {
-    let scores = |idx: &usize| {
-        let plugin = PLUGINS[*idx];
-        plugin.scope() == Scope::Node && plugin.weight() > 0
-    };
-    (0..PLUGINS.len()).filter(scores)
+    (0..PLUGINS.len())
+        .filter(|&idx| PLUGINS[idx].scope() == Scope::Node && PLUGINS[idx].weight() > 0)
 }
 
 impl EquivalenceClass {

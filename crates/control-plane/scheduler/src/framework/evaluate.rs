@@ -1,6 +1,6 @@
 //! Runs the filter and score phases over all nodes for one pod, and selects the best node.
 
-use crate::framework::equivalence::{EquivalenceClass, FITS, RejectionTable, node_scorers};
+use crate::framework::equivalence::{EquivalenceClass, RejectionTable, node_scorers};
 use crate::framework::score_groups::{INFEASIBLE, ScoreGroups};
 use crate::framework::{CycleState, Rejection, Scope};
 use crate::plugins::registry::PLUGINS;
@@ -98,13 +98,8 @@ fn feasible(
     class: &EquivalenceClass,
     reserved: &NominatedRejections,
 ) -> Vec<u32> {
-    let fits = class
-        .codes
-        .iter()
-        .zip(0..)
-        .filter(|(code, _)| **code == FITS);
     let mut slots: Vec<u32> = Vec::with_capacity(class.codes.len());
-    slots.extend(fits.map(|(_, slot)| slot));
+    slots.extend((0..class.codes.len() as u32).filter(|slot| class.fits(*slot as usize)));
     if !reserved.is_empty() {
         slots.retain(|slot| reserved.iter().all(|(other, _)| *other != *slot as usize));
     }
@@ -121,7 +116,7 @@ fn rejections(
         codes: class.codes.clone(),
         reasons: class.reasons.clone(),
     };
-    for slot in (0..class.codes.len()).filter(|slot| class.codes[*slot] == FITS) {
+    for slot in (0..class.codes.len()).filter(|slot| class.fits(*slot)) {
         if let Err((plugin, rejection)) = cycle.run_cluster_filters(slot) {
             rejections.codes[slot] = rejections.reasons.code(plugin, rejection);
         }
@@ -181,7 +176,7 @@ fn groups(cycle: &CycleState<'_>, class: &EquivalenceClass, scorers: &[usize]) -
     let n_slots = class.scores.len();
     let mut groups = ScoreGroups::one(n_slots);
     let is_grouped = scorers.iter().all(|idx| {
-        let Some(position) = node_scorers().position(|position| position == *idx) else {
+        let Some(position) = node_scorers().position(|scorer| scorer == *idx) else {
             return PLUGINS[*idx].split_groups(cycle, &mut groups);
         };
         let raw = &class.raw[position];
@@ -206,13 +201,12 @@ fn totals(
     let mut totals: Vec<i64> = slots.iter().map(score).collect();
     for idx in scorers {
         let plugin = PLUGINS[*idx];
-        let mut scores: Vec<i64> = match node_scorers().position(|position| position == *idx) {
-            Some(position) => {
-                let raw = |slot: &u32| i64::from(class.raw[position][*slot as usize]);
-                slots.iter().map(raw).collect()
-            }
-            None => plugin.score_all(cycle, slots),
+        let cached = node_scorers().position(|scorer| scorer == *idx);
+        let raw_score = |&slot: &u32| match cached {
+            Some(position) => i64::from(class.raw[position][slot as usize]),
+            None => plugin.score(cycle, slot as usize),
         };
+        let mut scores: Vec<i64> = slots.iter().map(raw_score).collect();
         plugin.normalize_score(cycle, &mut scores);
         let weight = cycle.profile.weight(*idx);
         for (total, score) in totals.iter_mut().zip(&scores) {

@@ -49,7 +49,7 @@ impl FitError {
 pub fn message(n_nodes: usize, rejections: &[(&Rejection, usize)]) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for (rejection, n) in rejections {
-        for reason in &*rejection.reasons {
+        for reason in rejection.reasons() {
             *counts.entry(reason).or_default() += n;
         }
     }

@@ -33,12 +33,11 @@ impl<'a> CycleState<'a> {
             if !self.profile.filters(idx) {
                 continue;
             }
-            let applies = plugin
-                .pre_filter(self)
-                .map_err(|reason| PreFilterRejection {
-                    plugin: idx,
-                    reason,
-                })?;
+            let rejection = |reason| PreFilterRejection {
+                plugin: idx,
+                reason,
+            };
+            let applies = plugin.pre_filter(self).map_err(rejection)?;
             if applies && plugin.scope() == Scope::Cluster {
                 self.filters.push(idx);
             }
@@ -55,9 +54,7 @@ impl<'a> CycleState<'a> {
     pub fn run_local_filters(&self, scope: Scope, slot: usize) -> Result<(), (usize, Rejection)> {
         for (idx, plugin) in PLUGINS.iter().enumerate() {
             if plugin.scope() == scope && self.profile.filters(idx) {
-                plugin
-                    .filter(self, slot)
-                    .map_err(|rejection| (idx, rejection))?;
+                plugin.filter(self, slot).map_err(|it| (idx, it))?;
             }
         }
         Ok(())
@@ -72,12 +69,8 @@ impl<'a> CycleState<'a> {
 
     /// Runs the `Scope::Cluster` filters on one node.
     pub fn run_cluster_filters(&self, slot: usize) -> Result<(), (usize, Rejection)> {
-        for idx in &self.filters {
-            PLUGINS[*idx]
-                .filter(self, slot)
-                .map_err(|rejection| (*idx, rejection))?;
-        }
-        Ok(())
+        let run = |&idx: &usize| PLUGINS[idx].filter(self, slot).map_err(|it| (idx, it));
+        self.filters.iter().try_for_each(run)
     }
 
     /// Runs all filters on one node.

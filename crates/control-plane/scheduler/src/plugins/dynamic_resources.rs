@@ -1,15 +1,12 @@
 //! Filters nodes by devices: each of the pod's ResourceClaims must be allocated on the node, or be allocatable there.
 
-use std::borrow::Cow;
-
 use kontiki_apimachinery::scheduling::node_terms_match;
 
 use crate::cache::devices::allocate;
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 
-const CLAIM_UNAVAILABLE: &[Cow<'static, str>] =
-    &[Cow::Borrowed("resourceclaim not available on the node")];
-const CANNOT_ALLOCATE: &[Cow<'static, str>] = &[Cow::Borrowed("cannot allocate all claims")];
+const CLAIM_UNAVAILABLE: &str = "resourceclaim not available on the node";
+const CANNOT_ALLOCATE: &str = "cannot allocate all claims";
 
 pub struct DynamicResources;
 
@@ -30,10 +27,7 @@ impl Plugin for DynamicResources {
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
         let (table, pod_claims) = (&cycle.cache.table, &cycle.devices);
         let node = table.node_ref(slot);
-        let mut nodes = pod_claims
-            .allocated
-            .iter()
-            .filter_map(|claim| claim.nodes());
+        let mut nodes = pod_claims.allocated.iter().filter_map(|it| it.nodes());
         if !nodes.all(|it| node_terms_match(&it.node_selector_terms, node.labels, node.name)) {
             return Err(Rejection::resolvable(CLAIM_UNAVAILABLE));
         }
@@ -43,10 +37,7 @@ impl Plugin for DynamicResources {
         match allocate(&cycle.cache.devices, pod_claims, node) {
             Ok(Some(_)) => Ok(()),
             Ok(None) => Err(Rejection::resolvable(CANNOT_ALLOCATE)),
-            Err(reason) => Err(Rejection {
-                reasons: vec![Cow::Owned(reason)].into(),
-                unresolvable: true,
-            }),
+            Err(error) => Err(Rejection::unresolvable(error.to_string())),
         }
     }
 

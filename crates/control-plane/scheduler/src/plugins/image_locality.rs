@@ -1,6 +1,8 @@
 //! Prefers nodes that already have the pod's images. Images count by their size, and less if only few nodes have them, so that
 //! a rare image does not attract all pods to one node.
 
+use k8s_openapi::api::core::v1::Container;
+
 use crate::cache::node_table::NodeTable;
 use crate::cache::slot_map::SlotMap;
 use crate::framework::score_groups::ScoreGroups;
@@ -14,14 +16,19 @@ const MAX_CONTAINER_THRESHOLD: i64 = 1000 * MIB;
 
 pub struct ImageLocality;
 
-/// The normalized image names of all containers, including init containers.
+/// All containers, including init containers.
+fn containers<'a>(cycle: &CycleState<'a>) -> impl Iterator<Item = &'a Container> + use<'a> {
+    let spec = cycle.pod.spec().into_iter();
+    spec.flat_map(|spec| {
+        spec.init_containers
+            .iter()
+            .flatten()
+            .chain(&spec.containers)
+    })
+}
+
 fn images<'a>(cycle: &CycleState<'a>) -> impl Iterator<Item = String> + use<'a> {
-    let spec = cycle.pod.spec();
-    let containers = spec.into_iter().flat_map(|spec| {
-        let inits = spec.init_containers.iter().flatten();
-        inits.chain(&spec.containers)
-    });
-    containers.map(|container| normalized(container.image.as_deref().unwrap_or_default()))
+    containers(cycle).map(|it| normalized(it.image.as_deref().unwrap_or_default()))
 }
 
 /// Scales an image's size by the fraction of nodes that have it.
@@ -74,9 +81,7 @@ impl Plugin for ImageLocality {
                     .for_each(|(slot, size)| sums[slot] += scaled_size(size, nodes, table));
             }
         }
-        let n_containers = cycle.pod.spec().map_or(0, |spec| {
-            spec.containers.len() + spec.init_containers.as_ref().map_or(0, Vec::len)
-        });
+        let n_containers = containers(cycle).count();
         let max = MAX_CONTAINER_THRESHOLD * n_containers.max(1) as i64;
         // Most nodes have the same images, so remembering the last result saves most divisions.
         let mut last = (0, 0);

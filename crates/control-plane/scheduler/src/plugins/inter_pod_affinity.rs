@@ -13,14 +13,10 @@ use crate::framework::{
 /// The weight of a placed pod's required affinity term that matches the pending pod (upstream's `hardPodAffinityWeight`).
 const HARD_WEIGHT: i64 = 1;
 
-const AFFINITY_MISMATCH: &[Cow<'static, str>] =
-    &[Cow::Borrowed("node(s) didn't match pod affinity rules")];
-const ANTI_AFFINITY_MISMATCH: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't match pod anti-affinity rules",
-)];
-const EXISTING_ANTI_AFFINITY_MISMATCH: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't satisfy existing pods anti-affinity rules",
-)];
+const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
+const ANTI_AFFINITY_MISMATCH: &str = "node(s) didn't match pod anti-affinity rules";
+const EXISTING_ANTI_AFFINITY_MISMATCH: &str =
+    "node(s) didn't satisfy existing pods anti-affinity rules";
 
 pub struct InterPodAffinity;
 
@@ -31,6 +27,10 @@ struct DomainCounts<'a> {
 }
 
 impl DomainCounts<'_> {
+    fn has_pods(&self, slot: usize) -> bool {
+        self.count(slot).is_some_and(|count| count > 0)
+    }
+
     /// The number of matching pods in the node's domain. `None` if the node lacks the label.
     fn count(&self, slot: usize) -> Option<u32> {
         let id = self.column.ids[slot];
@@ -73,9 +73,7 @@ impl<'a> ByTopology<'a> {
     }
 
     fn any(&self, slot: usize) -> bool {
-        self.0
-            .iter()
-            .any(|domains| domains.count(slot).is_some_and(|count| count > 0))
+        self.0.iter().any(|domains| domains.has_pods(slot))
     }
 }
 
@@ -88,13 +86,8 @@ struct Weights<'a> {
 impl Weights<'_> {
     /// Whether all of the cluster's `n_nodes` nodes have the same sum.
     fn is_uniform(&self, n_nodes: usize) -> bool {
-        let mut in_use = self
-            .column
-            .sizes
-            .iter()
-            .zip(&self.sums)
-            .filter(|(size, _)| **size > 0)
-            .map(|(_, sum)| *sum);
+        let domains = self.column.sizes.iter().zip(&self.sums);
+        let mut in_use = domains.filter(|(size, _)| **size > 0).map(|(_, sum)| *sum);
         let first = in_use.next().unwrap_or(0);
         in_use.all(|sum| sum == first) && (first == 0 || self.column.is_complete(n_nodes))
     }
@@ -148,9 +141,8 @@ impl Plugin for InterPodAffinity {
         let lookups = cycle.lookups;
         for term in &lookups.existing_terms {
             if cache.counters.existing_term(term.0).kind == TermKind::RequiredAntiAffinity {
-                state
-                    .existing_anti_affinity
-                    .add(cache.existing_term_counts(*term));
+                let counts = cache.existing_term_counts(*term);
+                state.existing_anti_affinity.add(counts);
             }
         }
         for counter in &lookups.anti_affinity {
@@ -194,12 +186,8 @@ impl Plugin for InterPodAffinity {
         for domains in &state.affinity.0 {
             domains.retain(slots, |has_pods| has_pods || state.is_first_of_group, false);
         }
-        for domains in state
-            .anti_affinity
-            .0
-            .iter()
-            .chain(&state.existing_anti_affinity.0)
-        {
+        let (own, existing) = (&state.anti_affinity.0, &state.existing_anti_affinity.0);
+        for domains in own.iter().chain(existing) {
             domains.retain(slots, |has_pods| !has_pods, true);
         }
     }
@@ -211,8 +199,7 @@ impl Plugin for InterPodAffinity {
     fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
         let state = &cycle.affinity;
         let keys = |counts: &ByTopology<'_>, needs_pods: bool| {
-            let has_pods = |it: &DomainCounts<'_>| it.count(slot).is_some_and(|count| count > 0);
-            let failed = counts.0.iter().filter(|it| has_pods(it) != needs_pods);
+            let failed = counts.0.iter().filter(|it| it.has_pods(slot) != needs_pods);
             let keys: Vec<_> = failed.map(|it| &*it.column.key).collect();
             keys.join(", ")
         };

@@ -1,7 +1,5 @@
 //! `nodeSelector` and node affinity, required and preferred.
 
-use std::borrow::Cow;
-
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
 use kontiki_apimachinery::scheduling::{node_affinity_admits, node_term_matches};
 
@@ -9,12 +7,8 @@ use crate::cache::node_table::NodeTable;
 use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
 use crate::pod_info::PodInfo;
 
-const MISMATCH: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't match Pod's node affinity/selector",
-)];
-pub const NOT_NAMED: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't satisfy plugin(s) [NodeAffinity]",
-)];
+const MISMATCH: &str = "node(s) didn't match Pod's node affinity/selector";
+pub const NOT_NAMED: &str = "node(s) didn't satisfy plugin(s) [NodeAffinity]";
 
 pub struct NodeAffinity;
 
@@ -22,16 +16,11 @@ impl NodeAffinity {
     pub const NAME: &str = "NodeAffinity";
 }
 
-fn preferred(pod: &PodInfo) -> &[PreferredSchedulingTerm] {
-    let affinity = pod.spec().and_then(|spec| spec.affinity.as_ref());
+fn preferred(pod: &PodInfo) -> Option<&[PreferredSchedulingTerm]> {
+    let affinity = pod.spec()?.affinity.as_ref()?.node_affinity.as_ref()?;
     affinity
-        .and_then(|affinity| affinity.node_affinity.as_ref())
-        .and_then(|rules| {
-            rules
-                .preferred_during_scheduling_ignored_during_execution
-                .as_deref()
-        })
-        .unwrap_or_default()
+        .preferred_during_scheduling_ignored_during_execution
+        .as_deref()
 }
 
 /// Whether a node matches the pod's node selector and required node affinity.
@@ -43,11 +32,8 @@ pub fn admits(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
 /// False if the pod names specific nodes and this is not one of them. Such nodes skip the filters, and are all rejected with
 /// `NOT_NAMED` (upstream's `PreFilterResult`).
 pub fn is_named(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
-    let is_listed = |names: &Vec<String>| {
-        names
-            .binary_search_by(|name| name.as_str().cmp(table.name(slot)))
-            .is_ok()
-    };
+    let name = table.name(slot);
+    let is_listed = |names: &Vec<String>| names.binary_search_by_key(&name, |it| it).is_ok();
     pod.node_names.as_ref().is_none_or(is_listed)
 }
 
@@ -76,15 +62,12 @@ impl Plugin for NodeAffinity {
     }
 
     fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
-        let selector = cycle
-            .pod
-            .spec()
-            .and_then(|spec| spec.node_selector.as_ref());
-        let labels = cycle.cache.table.labels(slot);
-        let missing = selector.into_iter().flatten().filter(|(key, value)| {
-            labels.and_then(|labels| labels.get(key.as_str())) != Some(value)
-        });
-        let missing: Vec<_> = missing
+        let selector = cycle.pod.spec().and_then(|it| it.node_selector.as_ref());
+        let labels = cycle.cache.table.node_ref(slot).labels;
+        let missing: Vec<_> = selector
+            .into_iter()
+            .flatten()
+            .filter(|(key, value)| labels.get(*key) != Some(value))
             .map(|(key, value)| format!("{key}={value}"))
             .collect();
         if missing.is_empty() {
@@ -101,6 +84,7 @@ impl Plugin for NodeAffinity {
         let table = &cycle.cache.table;
         let labels = table.node_ref(slot).labels;
         preferred(cycle.pod)
+            .unwrap_or_default()
             .iter()
             .filter(|term| node_term_matches(&term.preference, labels, table.name(slot)))
             .map(|term| i64::from(term.weight))

@@ -1,14 +1,20 @@
 //! Filters nodes on which a host port of the pod is in use.
 
-use std::borrow::Cow;
+use kontiki_apimachinery::pod::host_ports::HostPort;
 
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 
-const PORTS_IN_USE: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't have free ports for the requested pod ports",
-)];
+const PORTS_IN_USE: &str = "node(s) didn't have free ports for the requested pod ports";
 
 pub struct NodePorts;
+
+/// The pod's host ports that are in use on a node.
+fn conflicts<'a>(cycle: &CycleState<'a>, slot: usize) -> impl Iterator<Item = &'a HostPort> {
+    let (ports, used) = (&cycle.pod.ports, &cycle.cache.table.ports[slot]);
+    ports
+        .iter()
+        .filter(|port| used.iter().any(|other| other.conflicts(port)))
+}
 
 impl Plugin for NodePorts {
     fn name(&self) -> &'static str {
@@ -20,12 +26,9 @@ impl Plugin for NodePorts {
     }
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
-        let used = &cycle.cache.table.ports[slot];
-        let mut ports = cycle.pod.ports.iter();
-        if ports.any(|port| used.iter().any(|other| other.conflicts(port))) {
-            Err(Rejection::resolvable(PORTS_IN_USE))
-        } else {
-            Ok(())
+        match conflicts(cycle, slot).next() {
+            Some(_) => Err(Rejection::resolvable(PORTS_IN_USE)),
+            None => Ok(()),
         }
     }
 
@@ -34,14 +37,7 @@ impl Plugin for NodePorts {
     }
 
     fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
-        let used = &cycle.cache.table.ports[slot];
-        let conflicting: Vec<_> = cycle
-            .pod
-            .ports
-            .iter()
-            .filter(|port| used.iter().any(|other| other.conflicts(port)))
-            .map(|it| format!("{}/{}", it.port, it.protocol))
-            .collect();
-        format!("free host port {}", conflicting.join(", "))
+        let ports = conflicts(cycle, slot).map(|it| format!("{}/{}", it.port, it.protocol));
+        format!("free host port {}", ports.collect::<Vec<_>>().join(", "))
     }
 }

@@ -25,8 +25,9 @@ fn for_each_insufficient<'a>(
     let table = &cycle.cache.table;
     let requests = &cycle.pod.requests;
     let (allocatable, used) = (&table.allocatable[slot], &table.requested[slot]);
-    let mut check = |name: &'a str, request: i64, allocatable: i64, used: i64| {
-        let free = allocatable - used;
+    let mut check = |name: &'a str, amount: &dyn Fn(&Resources) -> i64| {
+        let (request, allocatable) = (amount(requests), amount(allocatable));
+        let free = allocatable - amount(used);
         if request > 0 && request > free {
             visit(InsufficientResource {
                 name,
@@ -36,22 +37,11 @@ fn for_each_insufficient<'a>(
             });
         }
     };
-    check(
-        "cpu",
-        requests.cpu_milli,
-        allocatable.cpu_milli,
-        used.cpu_milli,
-    );
-    check("memory", requests.memory, allocatable.memory, used.memory);
-    check(
-        "ephemeral-storage",
-        requests.ephemeral_storage,
-        allocatable.ephemeral_storage,
-        used.ephemeral_storage,
-    );
-    for (name, request) in &requests.other {
-        let amount = |from: &Resources| from.other.get(name).copied().unwrap_or(0);
-        check(name, *request, amount(allocatable), amount(used));
+    check("cpu", &|it| it.cpu_milli);
+    check("memory", &|it| it.memory);
+    check("ephemeral-storage", &|it| it.ephemeral_storage);
+    for name in requests.other.keys() {
+        check(name, &|it| it.other.get(name).copied().unwrap_or(0));
     }
 }
 
@@ -78,7 +68,8 @@ impl Plugin for NodeResourcesFit {
             return Ok(());
         }
         Err(Rejection {
-            reasons: reasons.into(),
+            reason: reasons.remove(0),
+            more_reasons: reasons,
             unresolvable,
         })
     }
@@ -90,17 +81,12 @@ impl Plugin for NodeResourcesFit {
     fn remedy(&self, cycle: &CycleState<'_>, slot: usize) -> String {
         let table = &cycle.cache.table;
         let mut parts = Vec::new();
-        if table.n_pods[slot] + 1 > table.allocatable_pods[slot] {
-            parts.push(format!(
-                "fewer than {} pods on the node",
-                table.allocatable_pods[slot]
-            ));
+        let max_pods = table.allocatable_pods[slot];
+        if table.n_pods[slot] >= max_pods {
+            parts.push(format!("fewer than {max_pods} pods on the node"));
         }
         for_each_insufficient(cycle, slot, |resource| {
-            let unit = match resource.name {
-                "cpu" => "m",
-                _ => "",
-            };
+            let unit = if resource.name == "cpu" { "m" } else { "" };
             let (request, free, name) = (resource.request, resource.free.max(0), resource.name);
             parts.push(format!("{request}{unit} {name} free, has {free}{unit}"));
         });
@@ -130,11 +116,7 @@ impl Plugin for NodeResourcesFit {
                 n_resources += 1;
             }
         }
-        if n_resources == 0 {
-            0
-        } else {
-            sum / n_resources
-        }
+        sum / i64::max(n_resources, 1)
     }
 }
 

@@ -1,14 +1,12 @@
 //! Filters cordoned nodes, unless the pod tolerates `node.kubernetes.io/unschedulable`.
 
-use std::borrow::Cow;
-
 use k8s_openapi::api::core::v1::Taint;
 use kontiki_apimachinery::scheduling::any_tolerates;
 
 use crate::framework::{CycleState, Plugin, Rejection, Scope};
 use crate::plugins::taint_toleration::tolerations;
 
-const CORDONED: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) were unschedulable")];
+const CORDONED: &str = "node(s) were unschedulable";
 
 pub struct NodeUnschedulable;
 
@@ -28,8 +26,7 @@ impl Plugin for NodeUnschedulable {
         let taint = Taint {
             key: "node.kubernetes.io/unschedulable".into(),
             effect: "NoSchedule".into(),
-            value: None,
-            time_added: None,
+            ..Taint::default()
         };
         if any_tolerates(tolerations(cycle.pod), &taint) {
             return Ok(());

@@ -1,13 +1,11 @@
 //! Respects the number of volumes that a driver can attach to a node, according to its CSINode.
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 use crate::pod_info::PodInfo;
 
-const MAX_VOLUME_COUNT_EXCEEDED: &[Cow<'static, str>] =
-    &[Cow::Borrowed("node(s) exceed max volume count")];
+const MAX_VOLUME_COUNT_EXCEEDED: &str = "node(s) exceed max volume count";
 
 pub struct NodeVolumeLimits;
 

@@ -13,12 +13,9 @@ use crate::framework::{
 };
 use crate::pod_info::terms::{HOSTNAME, SpreadConstraint};
 
-const MISSING_LABEL: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't match pod topology spread constraints (missing required label)",
-)];
-const MAX_SKEW_EXCEEDED: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't match pod topology spread constraints",
-)];
+const MISSING_LABEL: &str =
+    "node(s) didn't match pod topology spread constraints (missing required label)";
+const MAX_SKEW_EXCEEDED: &str = "node(s) didn't match pod topology spread constraints";
 
 pub struct PodTopologySpread;
 
@@ -57,19 +54,14 @@ fn required_bits(spread: &SpreadConstraint) -> u8 {
 
 /// Whether every node has these eligibility bits.
 fn all_eligible(cycle: &CycleState<'_>, required_bits: u8) -> bool {
-    let eligible = cycle
-        .eligible
-        .iter()
-        .filter(|it| **it & required_bits == required_bits);
-    required_bits == 0 || eligible.count() == cycle.cache.table.n_present()
+    let is_eligible = |bits: &&u8| **bits & required_bits == required_bits;
+    required_bits == 0
+        || cycle.eligible.iter().filter(is_eligible).count() == cycle.cache.table.n_present()
 }
 
 fn columns<'a>(cycle: &CycleState<'a>, counters: &[TopologyCounter]) -> Vec<&'a TopologyColumn> {
     let columns = &cycle.cache.table.columns;
-    counters
-        .iter()
-        .map(|counter| &columns[counter.column])
-        .collect()
+    counters.iter().map(|it| &columns[it.column]).collect()
 }
 
 fn has_all_labels(columns: &[&TopologyColumn], slot: usize) -> bool {
@@ -245,13 +237,10 @@ impl Plugin for PodTopologySpread {
     fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
         let (pod, counters) = (cycle.pod, &cycle.lookups.hard);
         let columns = columns(cycle, counters);
-        let hard: Vec<_> = pod
-            .hard_spread
-            .iter()
-            .zip(counters)
+        let constraints = pod.hard_spread.iter().zip(counters);
+        cycle.spread.hard = constraints
             .map(|(spread, counter)| HardConstraint::new(cycle, spread, *counter, &columns))
             .collect();
-        cycle.spread.hard = hard;
         Ok(!cycle.spread.hard.is_empty())
     }
 
@@ -321,11 +310,7 @@ impl Plugin for PodTopologySpread {
     }
 
     fn split_groups(&self, cycle: &CycleState<'_>, groups: &mut ScoreGroups) -> bool {
-        cycle
-            .spread
-            .soft
-            .iter()
-            .all(|soft| soft.split_groups(groups))
+        cycle.spread.soft.iter().all(|it| it.split_groups(groups))
     }
 
     fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {

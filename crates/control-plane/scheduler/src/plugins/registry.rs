@@ -30,6 +30,17 @@ pub fn plugin_index(name: &str) -> Option<usize> {
     PLUGINS.iter().position(|plugin| plugin.name() == name)
 }
 
+/// The reason why the settings of a profile are invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum ProfileError {
+    #[error("unknown scheduler plugin {0:?}")]
+    UnknownPlugin(String),
+    #[error("scheduler plugin {0:?} does not score, so it cannot have a weight")]
+    DoesNotScore(String),
+    #[error("the weight of {0:?} must be between 0 and {MAX_WEIGHT}")]
+    WeightOutOfRange(String),
+}
+
 impl Default for Profile {
     fn default() -> Self {
         Self {
@@ -48,14 +59,14 @@ impl Profile {
         strategy: Strategy,
         disabled: &BTreeSet<String>,
         weights: &BTreeMap<String, i64>,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, ProfileError> {
         let mut profile = Self {
             name: name.into(),
             strategy,
             ..Self::default()
         };
         let find =
-            |name| plugin_index(name).ok_or_else(|| format!("unknown scheduler plugin {name:?}"));
+            |name| plugin_index(name).ok_or_else(|| ProfileError::UnknownPlugin(name.into()));
         for name in disabled {
             let idx = find(name)?;
             (profile.filters[idx], profile.weights[idx]) = (false, 0);
@@ -63,14 +74,10 @@ impl Profile {
         for (name, weight) in weights {
             let idx = find(name)?;
             if PLUGINS[idx].weight() == 0 {
-                return Err(format!(
-                    "scheduler plugin {name:?} does not score, so it cannot have a weight"
-                ));
+                return Err(ProfileError::DoesNotScore(name.clone()));
             }
             if !(0..=MAX_WEIGHT).contains(weight) {
-                return Err(format!(
-                    "the weight of {name:?} must be between 0 and {MAX_WEIGHT}"
-                ));
+                return Err(ProfileError::WeightOutOfRange(name.clone()));
             }
             profile.weights[idx] = *weight;
         }

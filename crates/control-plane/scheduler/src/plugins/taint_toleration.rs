@@ -1,7 +1,5 @@
 //! Filters nodes with taints that the pod does not tolerate, and prefers nodes with fewer `PreferNoSchedule` taints.
 
-use std::borrow::Cow;
-
 use k8s_openapi::api::core::v1::{Taint, Toleration};
 use kontiki_apimachinery::scheduling::any_tolerates;
 
@@ -9,7 +7,7 @@ use crate::cache::node_table::NodeTable;
 use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
 use crate::pod_info::PodInfo;
 
-const TAINTED: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) had untolerated taint(s)")];
+const TAINTED: &str = "node(s) had untolerated taint(s)";
 
 pub struct TaintToleration;
 
@@ -67,11 +65,8 @@ impl Plugin for TaintToleration {
     }
 
     fn score(&self, cycle: &CycleState<'_>, slot: usize) -> i64 {
-        cycle
-            .cache
-            .table
-            .taints(slot)
-            .iter()
+        let taints = cycle.cache.table.taints(slot).iter();
+        taints
             .filter(|taint| taint.effect == "PreferNoSchedule")
             .filter(|taint| !any_tolerates(tolerations(cycle.pod), taint))
             .count() as i64

@@ -1,25 +1,17 @@
 //! Filters nodes from which the pod's volumes cannot be reached, or where unbound claims cannot get a volume.
 
-use std::borrow::Cow;
-
 use k8s_openapi::api::core::v1::PersistentVolume;
 use kontiki_apimachinery::volumes::{NodeRef, best, is_reachable};
 
 use crate::cache::volumes::{UnboundClaim, VolumeClaim};
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 
-const VOLUME_NOT_FOUND: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)",
-)];
-const NODE_AFFINITY_CONFLICT: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't match PersistentVolume's node affinity",
-)];
-const NO_VOLUME_TO_BIND: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) didn't find available persistent volumes to bind",
-)];
+const VOLUME_NOT_FOUND: &str =
+    "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
+const NODE_AFFINITY_CONFLICT: &str = "node(s) didn't match PersistentVolume's node affinity";
+const NO_VOLUME_TO_BIND: &str = "node(s) didn't find available persistent volumes to bind";
 
-const NOT_ENOUGH_STORAGE: &[Cow<'static, str>] =
-    &[Cow::Borrowed("node(s) did not have enough free storage")];
+const NOT_ENOUGH_STORAGE: &str = "node(s) did not have enough free storage";
 
 pub struct VolumeBinding;
 
@@ -29,7 +21,7 @@ fn binding_failure<'a>(
     unbound: &UnboundClaim,
     node: NodeRef<'_>,
     taken: &mut Vec<&'a PersistentVolume>,
-) -> Option<&'static [Cow<'static, str>]> {
+) -> Option<&'static str> {
     let table = &cycle.cache.table;
     // A claim that is being provisioned sticks to its selected node while that node exists. A static volume that was picked
     // earlier may have been bound to another claim since, so it is searched for again.
@@ -96,9 +88,7 @@ impl Plugin for VolumeBinding {
     }
 
     fn remedy(&self, cycle: &CycleState<'_>, _: usize) -> String {
-        format!(
-            "a volume for claim {} that the node can access",
-            cycle.pod.claims.join(", ")
-        )
+        let claims = cycle.pod.claims.join(", ");
+        format!("a volume for claim {claims} that the node can access")
     }
 }

@@ -1,25 +1,14 @@
 //! Prevents conflicting use of volumes: a ReadWriteOncePod claim can only be used by one pod in the cluster, and some inline
 //! disks only by one pod per node.
 
-use std::borrow::Cow;
-
 use k8s_openapi::api::core::v1::Volume;
 
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
-use crate::pod_info::PodInfo;
 
-const IN_USE: &[Cow<'static, str>] = &[Cow::Borrowed(
-    "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod",
-)];
-const DISK_CONFLICT: &[Cow<'static, str>] = &[Cow::Borrowed("node(s) had no available disk")];
+const IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
+const DISK_CONFLICT: &str = "node(s) had no available disk";
 
 pub struct VolumeRestrictions;
-
-fn volumes(pod: &PodInfo) -> &[Volume] {
-    let spec = pod.spec();
-    spec.and_then(|spec| spec.volumes.as_deref())
-        .unwrap_or_default()
-}
 
 fn is_disk(volume: &Volume) -> bool {
     volume.gce_persistent_disk.is_some()
@@ -62,12 +51,12 @@ fn is_claim_in_use(cycle: &CycleState<'_>) -> bool {
     let (cache, namespace) = (cycle.cache, cycle.pod.namespace());
     cycle.pod.claims.iter().any(|name| {
         let claim = cache.volumes.claim(namespace, name);
-        let spec = claim.and_then(|claim| claim.spec.as_ref());
-        let mut modes = spec
+        let modes = claim.and_then(|it| it.spec.as_ref()?.access_modes.as_ref());
+        modes
             .into_iter()
-            .flat_map(|it| it.access_modes.iter())
-            .flatten();
-        modes.any(|mode| mode == "ReadWriteOncePod") && cache.is_claimed(namespace, name)
+            .flatten()
+            .any(|mode| mode == "ReadWriteOncePod")
+            && cache.is_claimed(namespace, name)
     })
 }
 
@@ -81,12 +70,12 @@ impl Plugin for VolumeRestrictions {
     }
 
     fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
-        Ok(volumes(cycle.pod).iter().any(is_disk) || is_claim_in_use(cycle))
+        Ok(cycle.pod.volumes().iter().any(is_disk) || is_claim_in_use(cycle))
     }
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
-        let disks = || volumes(cycle.pod).iter().filter(|volume| is_disk(volume));
-        let mut others = cycle.cache.pods_on(slot).flat_map(|pod| volumes(pod));
+        let disks = || cycle.pod.volumes().iter().filter(|volume| is_disk(volume));
+        let mut others = cycle.cache.pods_on(slot).flat_map(|pod| pod.volumes());
         if disks().next().is_some()
             && others.any(|other| disks().any(|volume| conflict(volume, other)))
         {

@@ -1,30 +1,20 @@
 //! Respects the zone and region labels of volumes.
 
-use std::borrow::Cow;
-
 use crate::cache::volumes::VolumeClaim;
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
+use crate::pod_info::terms::ZONE;
 
-const ZONE_CONFLICT: &[Cow<'static, str>] =
-    &[Cow::Borrowed("node(s) had no available volume zone")];
+const REGION: &str = "topology.kubernetes.io/region";
+const ZONE_CONFLICT: &str = "node(s) had no available volume zone";
 
 pub struct VolumeZone;
 
 /// Labels on which a volume and its node must agree if the volume has them, each with the key that the node may use instead.
 const TOPOLOGY: [(&str, &str); 4] = [
-    (
-        "failure-domain.beta.kubernetes.io/zone",
-        "topology.kubernetes.io/zone",
-    ),
-    (
-        "failure-domain.beta.kubernetes.io/region",
-        "topology.kubernetes.io/region",
-    ),
-    ("topology.kubernetes.io/zone", "topology.kubernetes.io/zone"),
-    (
-        "topology.kubernetes.io/region",
-        "topology.kubernetes.io/region",
-    ),
+    ("failure-domain.beta.kubernetes.io/zone", ZONE),
+    ("failure-domain.beta.kubernetes.io/region", REGION),
+    (ZONE, ZONE),
+    (REGION, REGION),
 ];
 /// Separates the zones of a multi-zone volume.
 const DELIMITER: &str = "__";

@@ -1,5 +1,6 @@
 //! The parsed scheduling constraints of a pod. Pods with the same template share them.
 
+use std::iter::repeat;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{
@@ -70,15 +71,13 @@ impl<'a> InterPodSpec<'a> {
 
     /// Whether any term or constraint uses the values of the pod's own labels.
     fn uses_pod_labels(&self) -> bool {
-        let weighted = self
-            .preferred_affinity
-            .iter()
-            .chain(self.preferred_anti_affinity);
-        let mut terms = self
-            .affinity
-            .iter()
-            .chain(self.anti_affinity)
-            .chain(weighted.map(|it| &it.pod_affinity_term));
+        let weighted = [self.preferred_affinity, self.preferred_anti_affinity];
+        let preferred = weighted
+            .into_iter()
+            .flatten()
+            .map(|it| &it.pod_affinity_term);
+        let required = self.affinity.iter().chain(self.anti_affinity);
+        let mut terms = required.chain(preferred);
         terms.any(|it| it.match_label_keys.is_some() || it.mismatch_label_keys.is_some())
             || self.spread.iter().any(|it| it.match_label_keys.is_some())
     }
@@ -180,18 +179,10 @@ impl PodConstraints {
 
     /// All inter-pod terms. Once the pod is placed, they also affect pods that are scheduled later.
     pub fn affinity_terms(&self) -> impl Iterator<Item = (TermKind, &AffinityTerm)> {
-        let anti_affinity = self
-            .anti_affinity
-            .iter()
-            .map(|term| (TermKind::RequiredAntiAffinity, term));
-        let affinity = self
-            .affinity
-            .iter()
-            .map(|term| (TermKind::RequiredAffinity, term));
-        let preferred = self
-            .preferred
-            .iter()
-            .map(|(weight, term)| (TermKind::Preferred(*weight), term));
+        let anti_affinity = repeat(TermKind::RequiredAntiAffinity).zip(&self.anti_affinity);
+        let affinity = repeat(TermKind::RequiredAffinity).zip(&self.affinity);
+        let preferred = self.preferred.iter();
+        let preferred = preferred.map(|(weight, term)| (TermKind::Preferred(*weight), term));
         anti_affinity.chain(affinity).chain(preferred)
     }
 }
@@ -213,19 +204,14 @@ fn node_names(terms: &[NodeSelectorTerm]) -> Option<Vec<String>> {
     let mut names: Vec<String> = Vec::new();
     for term in terms {
         let fields = term.match_fields.iter().flatten();
-        let named = fields.filter(|it| it.key == "metadata.name" && it.operator == "In");
-        let mut allowed: Option<Vec<String>> = None;
-        for field in named {
-            let values = field.values.clone().unwrap_or_default();
-            allowed = Some(match allowed {
-                None => values,
-                Some(previous) => previous
-                    .into_iter()
-                    .filter(|it| values.contains(it))
-                    .collect(),
-            });
+        let mut lists = fields
+            .filter(|it| it.key == "metadata.name" && it.operator == "In")
+            .map(|it| it.values.clone().unwrap_or_default());
+        let mut allowed = lists.next()?;
+        for list in lists {
+            allowed.retain(|name| list.contains(name));
         }
-        names.extend(allowed?);
+        names.extend(allowed);
     }
     names.sort();
     names.dedup();
@@ -243,14 +229,11 @@ fn signature(
         .iter()
         .map(|it| (it.port, &it.protocol, &it.ip))
         .collect();
-    let affinity = spec
-        .affinity
-        .as_ref()
-        .and_then(|it| it.node_affinity.as_ref());
+    let affinity = spec.affinity.as_ref();
     let parts = (
         &spec.scheduler_name,
         &spec.node_selector,
-        affinity,
+        affinity.and_then(|it| it.node_affinity.as_ref()),
         &spec.tolerations,
         requests.amounts(),
         non_zero_requests.amounts(),

@@ -14,12 +14,16 @@ struct Requirement {
 }
 
 impl Requirement {
-    fn equals((key, value): (&String, &String)) -> Self {
+    fn new(key: &str, operator: Operator, values: Vec<String>) -> Self {
         Self {
-            key: key.clone(),
-            operator: Operator::In,
-            values: vec![value.clone()],
+            key: key.to_owned(),
+            operator,
+            values,
         }
+    }
+
+    fn equals((key, value): (&String, &String)) -> Self {
+        Self::new(key, Operator::In, vec![value.clone()])
     }
 }
 
@@ -53,11 +57,7 @@ impl Selector {
             };
             let mut values = expression.values.clone().unwrap_or_default();
             values.sort();
-            requirements.push(Requirement {
-                key: expression.key.clone(),
-                operator,
-                values,
-            });
+            requirements.push(Requirement::new(&expression.key, operator, values));
         }
         requirements.sort();
         Self(Some(requirements))
@@ -84,24 +84,13 @@ impl Selector {
     }
 
     /// Requires `keys` to have the same values as in `labels` (`matchLabelKeys`), or other values (`mismatchLabelKeys`).
-    pub fn with_label_keys(mut self, keys: Option<&[String]>, labels: &Labels, same: bool) -> Self {
+    pub fn with_label_keys(self, keys: Option<&[String]>, labels: &Labels, same: bool) -> Self {
         let operator = if same { Operator::In } else { Operator::NotIn };
-        if let Some(requirements) = &mut self.0 {
-            for key in keys.unwrap_or_default() {
-                let Some(value) = labels.get(key) else {
-                    continue;
-                };
-                let (key, values) = (key.clone(), vec![value.clone()]);
-                requirements.push(Requirement {
-                    key,
-                    operator,
-                    values,
-                });
-            }
-            requirements.sort();
-            requirements.dedup();
-        }
-        self
+        let requirements = keys.into_iter().flatten().filter_map(|key| {
+            let value = labels.get(key)?.clone();
+            Some(Requirement::new(key, operator, vec![value]))
+        });
+        self.and(&Self(Some(requirements.collect())))
     }
 
     pub fn matches(&self, labels: &Labels) -> bool {
@@ -131,14 +120,9 @@ mod tests {
         let all = Selector::new(Some(&LabelSelector::default()));
         assert!(all.matches(&labels));
         let keys = vec!["app".to_owned()];
-        assert!(
-            all.clone()
-                .with_label_keys(Some(&keys), &labels, true)
-                .matches(&labels)
-        );
-        assert!(
-            !all.with_label_keys(Some(&keys), &labels, false)
-                .matches(&labels)
-        );
+        for same in [true, false] {
+            let selector = all.clone().with_label_keys(Some(&keys), &labels, same);
+            assert_eq!(selector.matches(&labels), same);
+        }
     }
 }

@@ -66,11 +66,9 @@ impl AffinityTerm {
 impl SpreadConstraint {
     /// `namespace` and `labels` are those of the pod that has the constraint.
     pub fn new(constraint: &TopologySpreadConstraint, namespace: &str, labels: &Labels) -> Self {
-        let selector = Selector::new(constraint.label_selector.as_ref()).with_label_keys(
-            constraint.match_label_keys.as_deref(),
-            labels,
-            true,
-        );
+        let keys = constraint.match_label_keys.as_deref();
+        let selector =
+            Selector::new(constraint.label_selector.as_ref()).with_label_keys(keys, labels, true);
         Self {
             pods: Arc::new(PodSet {
                 namespaces: BTreeSet::from([namespace.to_owned()]),

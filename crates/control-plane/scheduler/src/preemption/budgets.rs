@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
+use crate::cache::set_or_remove;
 use crate::pod_info::PodInfo;
 use crate::pod_info::selector::{Labels, Selector};
 
@@ -21,15 +22,11 @@ pub struct Budgets(BTreeMap<(String, String), Budget>);
 impl Budgets {
     /// Adds, replaces or (with `None`) removes a budget.
     pub fn set(&mut self, key: (&str, &str), object: Option<Arc<PodDisruptionBudget>>) {
-        let key = (key.0.to_owned(), key.1.to_owned());
-        match object {
-            Some(object) => {
-                let spec = object.spec.as_ref();
-                let selector = Selector::new(spec.and_then(|spec| spec.selector.as_ref()));
-                self.0.insert(key, Budget { selector, object });
-            }
-            None => drop(self.0.remove(&key)),
-        }
+        let budget = object.map(|object| Budget {
+            selector: Selector::new(object.spec.as_ref().and_then(|it| it.selector.as_ref())),
+            object,
+        });
+        set_or_remove(&mut self.0, (key.0.to_owned(), key.1.to_owned()), budget);
     }
 
     /// Splits pods into those whose eviction would violate a budget if all preceding pods were evicted too, and the rest.

@@ -75,17 +75,12 @@ impl Scheduler {
         let _ = self.dispatch(object, exists, now_ms);
     }
 
-    /// Hands an object to the part of the scheduler that works with it. `None` if it cannot be decoded.
+    /// Passes an object to the handler of its resource. `None` if it cannot be decoded.
     fn dispatch(&mut self, object: &impl Object, exists: bool, now_ms: u64) -> Option<()> {
         let (namespace, name) = (object.namespace(), object.name());
         match object.resource() {
-            resources::PODS => {
-                if exists {
-                    self.pod_upserted(object.pod()?, now_ms)
-                } else {
-                    self.pod_removed(object.uid(), now_ms)
-                }
-            }
+            resources::PODS if exists => self.pod_upserted(object.pod()?, now_ms),
+            resources::PODS => self.pod_removed(object.uid(), now_ms),
             resources::NODES => match typed::<Node>(object, exists)? {
                 Some(node) => self.node_upserted(node, now_ms),
                 None => self.node_removed(name, now_ms),
@@ -103,13 +98,11 @@ impl Scheduler {
             }
             resources::REPLICATION_CONTROLLERS => {
                 let owner = typed::<ReplicationController>(object, exists)?;
-                let selector =
-                    owner
-                        .and_then(|it| it.spec.as_ref()?.selector.clone())
-                        .map(|labels| LabelSelector {
-                            match_labels: Some(labels),
-                            match_expressions: None,
-                        });
+                let labels = owner.and_then(|it| it.spec.as_ref()?.selector.clone());
+                let selector = labels.map(|labels| LabelSelector {
+                    match_labels: Some(labels),
+                    match_expressions: None,
+                });
                 let owner = Owner::ReplicationController;
                 self.owner_changed(owner, namespace, name, selector.as_ref());
             }

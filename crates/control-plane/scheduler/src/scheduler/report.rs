@@ -7,7 +7,6 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::framework::equivalence::EquivalenceClass;
-use crate::framework::profile::Profile;
 use crate::framework::{CycleState, Rejection, Scope};
 use crate::plugins::registry::PLUGINS;
 use crate::pod_info::PodInfo;
@@ -73,11 +72,8 @@ impl Scheduler {
         let mut reserved = Vec::new();
         for (slot, other) in &nominees {
             if let Err((plugin, rejection)) = preemptor.fits(&mut self.cache, *slot) {
-                let remedy = format!(
-                    "the resources that are reserved for {}/{}",
-                    other.namespace(),
-                    other.name()
-                );
+                let (namespace, name) = (other.namespace(), other.name());
+                let remedy = format!("the resources that are reserved for {namespace}/{name}");
                 reserved.push((*slot, filter_failure(plugin, &rejection, remedy)));
             }
         }
@@ -88,12 +84,10 @@ impl Scheduler {
         }
         let mut feasible = Vec::new();
         for slot in self.cache.table.present() {
-            let mut failures = run_all_filters(&cycle, &profile, slot);
+            let mut failures = run_all_filters(&cycle, slot);
             if failures.is_empty() {
-                let nominated = reserved
-                    .iter()
-                    .filter(|(reserved_slot, _)| *reserved_slot == slot);
-                failures.extend(nominated.map(|(_, filter_failure)| filter_failure.clone()));
+                let nominated = reserved.iter().filter(|(other, _)| *other == slot);
+                failures.extend(nominated.map(|(_, failure)| failure.clone()));
             }
             if failures.is_empty() && report.everywhere.is_none() {
                 feasible.push(slot as u32);
@@ -104,7 +98,7 @@ impl Scheduler {
                 scores: Vec::new(),
             });
         }
-        for (plugin, scores) in scores(&mut cycle, &profile, &feasible) {
+        for (plugin, scores) in scores(&mut cycle, &feasible) {
             let fitting = report.nodes.iter_mut().filter(|it| it.refusals.is_empty());
             for (node, score) in fitting.zip(scores) {
                 node.scores.push((plugin, score));
@@ -121,17 +115,17 @@ impl Scheduler {
 fn filter_failure(plugin: usize, rejection: &Rejection, remedy: String) -> FilterFailure {
     FilterFailure {
         plugin: PLUGINS[plugin].name(),
-        reasons: rejection.reasons.iter().map(|it| it.to_string()).collect(),
+        reasons: rejection.reasons().map(str::to_owned).collect(),
         remedy,
         is_resolvable: !rejection.unresolvable,
     }
 }
 
-fn run_all_filters(cycle: &CycleState<'_>, profile: &Profile, slot: usize) -> Vec<FilterFailure> {
+fn run_all_filters(cycle: &CycleState<'_>, slot: usize) -> Vec<FilterFailure> {
     PLUGINS
         .iter()
         .enumerate()
-        .filter(|(idx, _)| profile.filters(*idx))
+        .filter(|(idx, _)| cycle.profile.filters(*idx))
         .filter_map(|(idx, plugin)| {
             let rejection = plugin.filter(cycle, slot).err()?;
             Some(filter_failure(idx, &rejection, plugin.remedy(cycle, slot)))
@@ -139,18 +133,11 @@ fn run_all_filters(cycle: &CycleState<'_>, profile: &Profile, slot: usize) -> Ve
         .collect()
 }
 
-fn scores(
-    cycle: &mut CycleState<'_>,
-    profile: &Profile,
-    feasible: &[u32],
-) -> Vec<(&'static str, Vec<i64>)> {
+fn scores(cycle: &mut CycleState<'_>, feasible: &[u32]) -> Vec<(&'static str, Vec<i64>)> {
     let mut all = Vec::new();
     for (idx, plugin) in PLUGINS.iter().enumerate() {
-        let weight = profile.weight(idx);
-        let applies = match plugin.scope() {
-            Scope::Cluster => plugin.scores_vary(cycle),
-            Scope::Node | Scope::Usage => true,
-        };
+        let weight = cycle.profile.weight(idx);
+        let applies = plugin.scope() != Scope::Cluster || plugin.scores_vary(cycle);
         if weight == 0 || feasible.is_empty() || !applies {
             continue;
         }

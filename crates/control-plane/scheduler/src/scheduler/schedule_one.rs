@@ -104,13 +104,8 @@ impl Scheduler {
     }
 
     /// Requeues other pods if a pod no longer holds the node that it was nominated for.
-    fn release_nomination(
-        &mut self,
-        old_nomination: Option<String>,
-        node: Option<&String>,
-        now_ms: u64,
-    ) {
-        if old_nomination.is_some() && old_nomination.as_ref() != node {
+    fn release_nomination(&mut self, old: Option<String>, new: Option<&String>, now_ms: u64) {
+        if old.is_some() && old.as_ref() != new {
             self.requeue(ClusterEvent::PodReleased, now_ms);
         }
     }
@@ -202,11 +197,9 @@ impl Scheduler {
             let slot = self.cache.table.find(&node);
             let is_unresolvable = |slot: usize| match failure {
                 FitError::PreFilter(_) => true,
-                FitError::Filter(rejections) => {
-                    rejections.iter().any(|(rejected_slot, (_, reason))| {
-                        rejected_slot == slot && reason.unresolvable
-                    })
-                }
+                FitError::Filter(rejections) => rejections
+                    .iter()
+                    .any(|(other, (_, it))| other == slot && it.unresolvable),
             };
             let is_terminating_victim =
                 |other: &Arc<PodInfo>| other.priority < pod.priority && is_preempted(other);

@@ -68,9 +68,7 @@ impl Scheduler {
         for claim in &cycle.claims {
             if let VolumeClaim::Unbound(unbound) = claim {
                 // The provisioner may have removed the node from the claim.
-                unbound
-                    .selected_node()
-                    .filter(|selected| *selected == node)?;
+                unbound.selected_node().filter(|it| *it == node)?;
                 has_all = false;
             }
         }

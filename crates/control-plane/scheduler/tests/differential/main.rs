@@ -132,10 +132,7 @@ impl Harness {
         match decision {
             Decision::Bind { node, .. } => {
                 let chosen = report.nodes.iter().find(|it| it.node == node).unwrap();
-                assert!(
-                    chosen.refusals.is_empty(),
-                    "{node} fails a filter for {pod:#}"
-                );
+                assert_eq!(chosen.refusals, [], "{node} fails a filter for {pod:#}");
                 assert_eq!(Some(chosen.total()), best, "{node} {report:#?} {pod:#}");
                 pod["spec"]["nodeName"] = json!(node);
                 self.scheduler.pod_upserted(typed(&pod), 0);

@@ -26,6 +26,26 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
+fn labels(object: &Value) -> &Value {
+    &object["metadata"]["labels"]
+}
+
+/// A node's value of the topology key of a term or constraint.
+fn domain<'a>(term: &Value, node: &'a Value) -> Option<&'a str> {
+    labels(node)[text(&term["topologyKey"])].as_str()
+}
+
+/// For each of `keys` that `owner` has as a label, whether `other` has the same value.
+fn shared_labels(keys: &Value, owner: &Value, other: &Value) -> impl Iterator<Item = bool> {
+    let keys = list(keys).iter().map(text);
+    keys.filter(|key| labels(owner)[key].is_string())
+        .map(|key| labels(owner)[key] == labels(other)[key])
+}
+
+fn required_terms<'a>(pod: &'a Value, rule: &str) -> &'a [Value] {
+    list(&pod["spec"]["affinity"][rule]["requiredDuringSchedulingIgnoredDuringExecution"])
+}
+
 fn requirement(it: &Value, value: Option<&str>) -> bool {
     let values = list(&it["values"]);
     let listed = value.is_some_and(|value| values.iter().any(|one| text(one) == value));
@@ -72,30 +92,26 @@ fn tolerates_taints(pod: &Value, node: &Value) -> bool {
 }
 
 fn matches_node_affinity(pod: &Value, node: &Value) -> bool {
-    let labels = &node["metadata"]["labels"];
-    let mut selector = pod["spec"]["nodeSelector"]
-        .as_object()
-        .into_iter()
-        .flatten();
+    let selector = pod["spec"]["nodeSelector"].as_object();
     let required = &pod["spec"]["affinity"]["nodeAffinity"];
     let required = &required["requiredDuringSchedulingIgnoredDuringExecution"];
-    selector.all(|(key, value)| &labels[key] == value)
-        && (required.is_null()
-            || list(&required["nodeSelectorTerms"])
-                .iter()
-                .any(|it| term(it, node)))
+    let has_label = |(key, value): (&String, &Value)| &labels(node)[key] == value;
+    selector.into_iter().flatten().all(has_label) && selects_node(required, node)
+}
+
+/// An absent node selector selects every node.
+fn selects_node(selector: &Value, node: &Value) -> bool {
+    let terms = list(&selector["nodeSelectorTerms"]);
+    selector.is_null() || terms.iter().any(|it| term(it, node))
 }
 
 fn term(term: &Value, node: &Value) -> bool {
-    let labels = &node["metadata"]["labels"];
     let (expressions, fields) = (list(&term["matchExpressions"]), list(&term["matchFields"]));
+    let matches_label = |it: &Value| requirement(it, labels(node)[text(&it["key"])].as_str());
+    let matches_name = |it: &Value| requirement(it, node["metadata"]["name"].as_str());
     !(expressions.is_empty() && fields.is_empty())
-        && expressions
-            .iter()
-            .all(|it| requirement(it, labels[text(&it["key"])].as_str()))
-        && fields
-            .iter()
-            .all(|it| requirement(it, node["metadata"]["name"].as_str()))
+        && expressions.iter().all(matches_label)
+        && fields.iter().all(matches_name)
 }
 
 fn milli(quantity: &Value) -> i64 {
@@ -121,17 +137,11 @@ fn cpu(pod: &Value) -> i64 {
 }
 
 fn ports(pod: &Value) -> Vec<(&Value, &str)> {
-    let ports = list(&pod["spec"]["containers"])
+    list(&pod["spec"]["containers"])
         .iter()
         .flat_map(|container| list(&container["ports"]))
-        .filter(|port| !port["hostPort"].is_null());
-    ports
-        .map(|port| {
-            (
-                &port["hostPort"],
-                port["hostIP"].as_str().unwrap_or("0.0.0.0"),
-            )
-        })
+        .filter(|port| !port["hostPort"].is_null())
+        .map(|it| (&it["hostPort"], it["hostIP"].as_str().unwrap_or("0.0.0.0")))
         .collect()
 }
 
@@ -222,16 +232,8 @@ impl Reference {
     fn can_access_volumes(&self, pod: &Value, node: &Value) -> bool {
         claims(pod).all(|name| {
             let volume = text(&self.claims[name]["spec"]["volumeName"]);
-            let required = self
-                .volumes
-                .get(volume)
-                .map(|it| &it["spec"]["nodeAffinity"]["required"]);
-            required.is_none_or(|it| {
-                it.is_null()
-                    || list(&it["nodeSelectorTerms"])
-                        .iter()
-                        .any(|it| term(it, node))
-            })
+            let volume = self.volumes.get(volume);
+            volume.is_none_or(|it| selects_node(&it["spec"]["nodeAffinity"]["required"], node))
         })
     }
 
@@ -240,20 +242,10 @@ impl Reference {
             .iter()
             .filter(|it| it["whenUnsatisfiable"] == "DoNotSchedule")
             .collect();
-        let domain = |it: &Value, node: &Value| {
-            let value = node["metadata"]["labels"][text(&it["topologyKey"])].as_str();
-            value.map(str::to_owned)
-        };
         hard.iter().all(|constraint| {
             let selected = |other: &Value| {
-                let keys = list(&constraint["matchLabelKeys"]).iter().map(text);
-                let (own_labels, other_labels) =
-                    (&pod["metadata"]["labels"], &other["metadata"]["labels"]);
-                selects(&constraint["labelSelector"], other_labels)
-                    && keys
-                        .clone()
-                        .filter(|key| own_labels[key].is_string())
-                        .all(|key| own_labels[key] == other_labels[key])
+                selects(&constraint["labelSelector"], labels(other))
+                    && shared_labels(&constraint["matchLabelKeys"], pod, other).all(|same| same)
             };
             let counts = |node: &Value| {
                 hard.iter().all(|it| domain(it, node).is_some())
@@ -261,7 +253,7 @@ impl Reference {
                         || matches_node_affinity(pod, node))
                     && (constraint["nodeTaintsPolicy"] != "Honor" || tolerates_taints(pod, node))
             };
-            let mut pods: BTreeMap<Option<String>, i64> = BTreeMap::new();
+            let mut pods: BTreeMap<Option<&str>, i64> = BTreeMap::new();
             for node in self.nodes.values().filter(|node| counts(node)) {
                 pods.entry(domain(constraint, node)).or_default();
             }
@@ -288,71 +280,34 @@ impl Reference {
         } else {
             names.contains(namespace) || selects(by_label, &self.namespaces[text(namespace)])
         };
-        let (own_labels, other_labels) =
-            (&owner["metadata"]["labels"], &other["metadata"]["labels"]);
-        let keys = |name: &str| {
-            let keys = list(&term[name]).iter().map(text);
-            keys.filter(|key| own_labels[key].is_string())
-                .collect::<Vec<_>>()
-        };
         in_namespace
-            && selects(&term["labelSelector"], other_labels)
-            && keys("matchLabelKeys")
-                .iter()
-                .all(|key| own_labels[key] == other_labels[key])
-            && keys("mismatchLabelKeys")
-                .iter()
-                .all(|key| own_labels[key] != other_labels[key])
+            && selects(&term["labelSelector"], labels(other))
+            && shared_labels(&term["matchLabelKeys"], owner, other).all(|same| same)
+            && shared_labels(&term["mismatchLabelKeys"], owner, other).all(|same| !same)
     }
 
     fn satisfies_pod_affinity(&self, pod: &Value, node: &Value) -> bool {
-        let terms = |pod: &Value, rule: &str| {
-            let rules = &pod["spec"]["affinity"][rule];
-            list(&rules["requiredDuringSchedulingIgnoredDuringExecution"]).to_vec()
-        };
-        let domain = |term: &Value, node: &Value| {
-            let value = node["metadata"]["labels"][text(&term["topologyKey"])].as_str();
-            value.map(str::to_owned)
-        };
         let same_domain = |term: &Value, other_node: &Value| {
             domain(term, node).is_some() && domain(term, node) == domain(term, other_node)
         };
-        let violates_own = terms(pod, "podAntiAffinity").iter().any(|term| {
-            let mut placed = self.placed();
-            placed.any(|(other, other_node)| {
-                self.term_matches(term, pod, other) && same_domain(term, other_node)
-            })
-        });
-        let violates_existing = self.placed().any(|(other, other_node)| {
-            let terms = terms(other, "podAntiAffinity");
-            terms
-                .iter()
-                .any(|term| self.term_matches(term, other, pod) && same_domain(term, other_node))
-        });
-        let affinity = terms(pod, "podAffinity");
-        let matches_affinity = |other: &Value| {
-            affinity
-                .iter()
-                .all(|term| self.term_matches(term, pod, other))
+        let repels = |owner: &Value, other: &Value, other_node: &Value| {
+            let mut terms = required_terms(owner, "podAntiAffinity").iter();
+            terms.any(|term| self.term_matches(term, owner, other) && same_domain(term, other_node))
         };
-        let peers: Vec<_> = self
-            .placed()
-            .filter(|(other, _)| matches_affinity(other))
-            .collect();
-        let has_peer_in_domain = affinity.iter().all(|term| {
-            peers
-                .iter()
-                .any(|(_, other_node)| same_domain(term, other_node))
+        let violates_anti_affinity = self.placed().any(|(other, other_node)| {
+            repels(pod, other, other_node) || repels(other, pod, other_node)
         });
+        let affinity = required_terms(pod, "podAffinity");
+        let is_peer = |other: &Value| affinity.iter().all(|it| self.term_matches(it, pod, other));
+        let peer_nodes = || self.placed().filter(|it| is_peer(it.0)).map(|it| it.1);
+        let has_peer_in_domain = affinity
+            .iter()
+            .all(|term| peer_nodes().any(|it| same_domain(term, it)));
         // The first pod of a group with affinity to itself may go to any node that has the topology labels.
-        let counted = |(_, other_node): &(&Value, &Value)| {
-            affinity
-                .iter()
-                .any(|term| domain(term, other_node).is_some())
-        };
-        let first = !peers.iter().any(counted)
-            && matches_affinity(pod)
+        let is_counted = |node: &Value| affinity.iter().any(|term| domain(term, node).is_some());
+        let first = !peer_nodes().any(is_counted)
+            && is_peer(pod)
             && affinity.iter().all(|term| domain(term, node).is_some());
-        !violates_own && !violates_existing && (affinity.is_empty() || has_peer_in_domain || first)
+        !violates_anti_affinity && (affinity.is_empty() || has_peer_in_domain || first)
     }
 }

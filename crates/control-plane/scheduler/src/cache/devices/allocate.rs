@@ -11,6 +11,7 @@ use k8s_openapi::api::resource::v1::{
 use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_apimachinery::volumes::NodeRef;
 
+use super::selector::Error;
 use super::{Alternative, Claim, DeviceId, Devices, PodResourceClaims, PoolSlice};
 
 /// Maximum number of devices per claim (upstream's `AllocationResultsMaxSize`).
@@ -48,27 +49,24 @@ struct Search<'a> {
     has_incomplete_pool: bool,
 }
 
-/// Allocates devices on a node. Returns them in the order of the claims, `None` if there are not enough, or an error message if
-/// a selector cannot be evaluated.
+/// Allocates devices on a node. Returns them in the order of the claims, or `None` if there are not enough.
 pub fn allocate(
     devices: &Devices,
     pod_claims: &PodResourceClaims,
     node: NodeRef<'_>,
-) -> Result<Option<Vec<AllocationResult>>, String> {
+) -> Result<Option<Vec<AllocationResult>>, Error> {
     let claims: Vec<&Claim> = pod_claims.pending.iter().map(|claim| &**claim).collect();
-    let requests = claims.iter().enumerate().flat_map(|(idx, claim)| {
-        claim
-            .requests
-            .iter()
-            .map(move |request| (idx, request.alternatives.as_slice()))
-    });
+    let mut requests = Vec::new();
+    for (idx, claim) in claims.iter().enumerate() {
+        requests.extend(claim.requests.iter().map(|it| (idx, it.as_slice())));
+    }
     let (candidates, has_incomplete_pool) = candidates(devices, node);
     let mut search = Search {
         devices,
         taken: &pod_claims.taken,
         candidates,
         has_incomplete_pool,
-        requests: requests.collect(),
+        requests,
         claims,
         chosen: Vec::new(),
         match_cache: BTreeMap::new(),
@@ -119,7 +117,7 @@ fn candidates<'a>(devices: &'a Devices, node: NodeRef<'_>) -> (Vec<Candidate<'a>
 
 impl<'a> Search<'a> {
     /// Tries to satisfy the request at this index and all later ones.
-    fn satisfy_request(&mut self, request: usize) -> Result<bool, String> {
+    fn satisfy_request(&mut self, request: usize) -> Result<bool, Error> {
         let Some((_, alternatives)) = self.requests.get(request).copied() else {
             return Ok(true);
         };
@@ -140,7 +138,7 @@ impl<'a> Search<'a> {
     }
 
     /// The number of matching devices, including allocated ones.
-    fn count_all(&mut self, request: usize, alternative_idx: usize) -> Result<usize, String> {
+    fn count_all(&mut self, request: usize, alternative_idx: usize) -> Result<usize, Error> {
         let mut all = 0;
         for candidate in 0..self.candidates.len() {
             all += usize::from(self.matches(request, alternative_idx, candidate)?);
@@ -155,7 +153,7 @@ impl<'a> Search<'a> {
         alternative_idx: usize,
         count: usize,
         from: usize,
-    ) -> Result<bool, String> {
+    ) -> Result<bool, Error> {
         if count == 0 {
             return self.satisfy_request(request + 1);
         }
@@ -205,17 +203,12 @@ impl<'a> Search<'a> {
     }
 
     /// Whether a device matches the selectors of both the request and its class.
-    fn matches(
-        &mut self,
-        request: usize,
-        alternative_idx: usize,
-        candidate: usize,
-    ) -> Result<bool, String> {
-        let key = (request, alternative_idx, candidate);
+    fn matches(&mut self, request: usize, alt: usize, candidate: usize) -> Result<bool, Error> {
+        let key = (request, alt, candidate);
         if let Some(matches) = self.match_cache.get(&key) {
             return Ok(*matches);
         }
-        let alternative = &self.requests[request].1[alternative_idx];
+        let alternative = &self.requests[request].1[alt];
         let found = &self.candidates[candidate];
         let class = self.devices.classes.get(&alternative.class);
         let selectors = class.into_iter().flat_map(|class| &class.selectors);
@@ -231,10 +224,7 @@ impl<'a> Search<'a> {
     fn satisfies_constraints(&self, new: Selection) -> bool {
         let (claim, _) = self.requests[new.request];
         let devices = self.claims[claim].object.spec.devices.as_ref();
-        let constraints = devices
-            .into_iter()
-            .flat_map(|it| it.constraints.iter().flatten());
-        for constraint in constraints {
+        for constraint in devices.iter().flat_map(|it| &it.constraints).flatten() {
             let Some(attribute) = &constraint.match_attribute else {
                 return false; // an unknown kind of constraint
             };
@@ -309,9 +299,7 @@ impl<'a> Search<'a> {
         let mut config = Vec::new();
         for (name, requests) in by_class {
             let class = self.devices.classes.get(name);
-            let class_configs = class
-                .into_iter()
-                .flat_map(|it| it.object.spec.config.iter().flatten());
+            let class_configs = class.iter().flat_map(|it| &it.object.spec.config).flatten();
             config.extend(class_configs.map(|found| DeviceAllocationConfiguration {
                 source: "FromClass".to_owned(),
                 requests: listed(requests.iter().map(|it| (*it).to_owned()).collect()),
@@ -319,10 +307,7 @@ impl<'a> Search<'a> {
             }));
         }
         let devices = self.claims[claim].object.spec.devices.as_ref();
-        for found in devices
-            .into_iter()
-            .flat_map(|it| it.config.iter().flatten())
-        {
+        for found in devices.iter().flat_map(|it| &it.config).flatten() {
             let requests = found.requests.clone().unwrap_or_default();
             if requests.is_empty() || names.iter().any(|name| lists_request(&requests, name)) {
                 config.push(DeviceAllocationConfiguration {

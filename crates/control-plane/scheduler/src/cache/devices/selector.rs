@@ -8,10 +8,19 @@ use kontiki_apimachinery::semver::Version;
 use kontiki_cel::{Budget, Program, Value, Variables};
 use kontiki_kinds::resource::devices::{DEVICE, compile};
 
+/// The reason why a selector cannot be evaluated.
+#[derive(Debug, Clone, thiserror::Error)]
+pub enum Error {
+    #[error("{0}")]
+    Compile(String),
+    #[error("CEL runtime error: {0}")]
+    Runtime(String),
+}
+
 /// A compiled selector, or its compile error.
 #[derive(Debug)]
 pub struct Selector {
-    program: Result<Program, String>,
+    program: Result<Program, Error>,
     /// The string literals in the expression, which include every domain that it looks up.
     literals: Vec<String>,
 }
@@ -26,23 +35,18 @@ impl Selector {
     }
 
     fn new(source: &str) -> Self {
+        let literals = source.split(['"', '\'']).skip(1).step_by(2);
         Self {
-            program: compile(source).map_err(|error| error.to_string()),
-            literals: source
-                .split(['"', '\''])
-                .skip(1)
-                .step_by(2)
-                .map(str::to_owned)
-                .collect(),
+            program: compile(source).map_err(|error| Error::Compile(error.to_string())),
+            literals: literals.map(str::to_owned).collect(),
         }
     }
 
-    /// Whether the selector matches a device, or an error message if it cannot be evaluated.
-    pub fn matches(&self, driver: &str, device: &Device) -> Result<bool, String> {
-        let program = self.program.as_ref().map_err(String::clone)?;
+    pub fn matches(&self, driver: &str, device: &Device) -> Result<bool, Error> {
+        let program = self.program.as_ref().map_err(Error::clone)?;
         let variables = Variables::new().with(DEVICE, self.value(driver, device));
         let matches = program.evaluate_bool(&variables, &mut Budget::default());
-        matches.map_err(|error| format!("CEL runtime error: {error}"))
+        matches.map_err(|error| Error::Runtime(error.to_string()))
     }
 
     fn value(&self, driver: &str, device: &Device) -> Value<'static> {
@@ -60,11 +64,8 @@ impl Selector {
             ("attributes", self.by_domain(driver, attributes)),
             ("capacity", self.by_domain(driver, capacity)),
         ];
-        Value::map(
-            fields
-                .map(|(name, value)| (Value::text(name), value))
-                .into(),
-        )
+        let fields = fields.map(|(name, value)| (Value::text(name), value));
+        Value::map(fields.into())
     }
 
     /// Groups values by domain, which defaults to the driver's name. A domain without values is an empty map, not a missing key.
