@@ -161,17 +161,9 @@ impl CallInterceptor {
         attributes: &RequestAttributes,
     ) -> Result<Option<Seat>, Status> {
         let target = attributes.target.as_ref();
-        let (_, seat) = self
-            .api
-            .take_seat(
-                context,
-                attributes.verb,
-                attributes.method,
-                target,
-                attributes.page_size,
-            )
-            .await;
-        seat
+        let (verb, method, page_size) = (attributes.verb, attributes.method, attributes.page_size);
+        let seating = self.api.take_seat(context, verb, method, target, page_size);
+        seating.await.1
     }
 
     /// Returns the served kinds. If the reference is unknown, catches up with the leader first: its CRD may just have been

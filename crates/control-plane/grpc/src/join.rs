@@ -229,10 +229,7 @@ impl Service {
             Some(wait) => Err(throttled(wait)),
             None => self.run_limited(fields, join).await,
         };
-        if result
-            .as_ref()
-            .is_err_and(|status| status.reason == Reason::Unauthorized)
-        {
+        if matches!(&result, Err(status) if status.reason == Reason::Unauthorized) {
             self.failures.record(peer);
         }
         trail.complete_with(result.as_ref().map(|_| 200));
@@ -252,15 +249,9 @@ impl Service {
             let status = Status::new(Reason::TooManyRequests, "too many concurrent joins");
             return Err(status.with_retry_after(1));
         };
-        let timed_out = |_| {
-            Err(Status::new(
-                Reason::Timeout,
-                "timed out joining the cluster; try again",
-            ))
-        };
-        tokio::time::timeout(TIMEOUT, join)
-            .await
-            .unwrap_or_else(timed_out)
+        let result = tokio::time::timeout(TIMEOUT, join).await;
+        let message = "timed out joining the cluster; try again";
+        result.unwrap_or_else(|_| Err(Status::new(Reason::Timeout, message)))
     }
 }
 
@@ -271,10 +262,8 @@ fn throttled(wait: Duration) -> Status {
 }
 
 pub(crate) fn peer<T>(request: &Request<T>) -> Option<SocketAddr> {
-    request
-        .extensions()
-        .get::<ConnectInfo<SocketAddr>>()
-        .map(|peer| peer.0)
+    let ConnectInfo(peer) = request.extensions().get::<ConnectInfo<SocketAddr>>()?;
+    Some(*peer)
 }
 
 #[tonic::async_trait]

@@ -134,10 +134,8 @@ pub async fn create(
     let target = create_target(&kinds, request.r#ref)?;
     let options = write_options(request.options)?;
     let body = Body::from_json(&request.json)?;
-    let written = interceptor
-        .api
-        .create(context, &target, body, &options)
-        .await?;
+    let api = &interceptor.api;
+    let written = api.create(context, &target, body, &options).await?;
     context.audit.answers(|| written.object.json());
     Ok(proto::CreateResponse {
         object: to_proto_result(&target, &written.object),
@@ -153,10 +151,8 @@ pub async fn update(
     let target = resolve_object(interceptor, context, request.r#ref).await?;
     let options = write_options(request.options)?;
     let body = Body::from_json(&request.json)?;
-    let written = interceptor
-        .api
-        .update(context, &target, body, &options)
-        .await?;
+    let api = &interceptor.api;
+    let written = api.update(context, &target, body, &options).await?;
     context.audit.answers(|| written.object.json());
     Ok(proto::UpdateResponse {
         object: to_proto_result(&target, &written.object),
@@ -179,10 +175,8 @@ async fn patch(
     let target = resolve_object(interceptor, context, request.r#ref).await?;
     let options = write_options(request.options)?;
     let body = Body::from_json(&request.patch)?;
-    let written = interceptor
-        .api
-        .patch(context, &target, format, body, &options)
-        .await?;
+    let api = &interceptor.api;
+    let written = api.patch(context, &target, format, body, &options).await?;
     context.audit.answers(|| written.object.json());
     Ok(proto::PatchResponse {
         object: to_proto_result(&target, &written.object),
@@ -204,10 +198,8 @@ async fn apply(
         force: request.force,
     };
     let body = Body::from_json(&request.json)?;
-    let written = interceptor
-        .api
-        .patch(context, &target, format, body, &options)
-        .await?;
+    let api = &interceptor.api;
+    let written = api.patch(context, &target, format, body, &options).await?;
     context.audit.answers(|| written.object.json());
     Ok(proto::ApplyResponse {
         object: to_proto_result(&target, &written.object),
@@ -301,13 +293,8 @@ impl ObjectService for Service {
         let method = "/kontiki.api.v1.ObjectService/Watch";
         let context = self.interceptor.context(method, &request).await?;
         let attributes = self.attributes(method, "watch", request.get_ref().r#ref.as_ref());
-        watch::start(
-            &self.interceptor,
-            &context,
-            &attributes,
-            request.into_inner(),
-        )
-        .await
+        let request = request.into_inner();
+        watch::start(&self.interceptor, &context, &attributes, request).await
     }
 
     async fn create(

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use axum::body::Bytes;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use kontiki_apiserver::feed::{Feed, Start};
@@ -28,7 +27,7 @@ use kontiki_proto::api::gateway_service_client::GatewayServiceClient;
 use kontiki_scheme::kind::Kind;
 use parking_lot::Mutex;
 pub use pool::Identity;
-use pool::{ConnectionPool, Failure, Lease, Leased};
+use pool::{ConnectionPool, Failure, Leased};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
@@ -124,11 +123,8 @@ impl Remote {
     fn pool(&self, endpoint: &str) -> Arc<ConnectionPool> {
         let mut pools = self.pools.lock();
         let pool = pools.entry(endpoint.to_owned()).or_insert_with(|| {
-            Arc::new(ConnectionPool::new(
-                endpoint.to_owned(),
-                self.identity.clone(),
-                self.picker.clone(),
-            ))
+            let (identity, picker) = (self.identity.clone(), self.picker.clone());
+            Arc::new(ConnectionPool::new(endpoint.to_owned(), identity, picker))
         });
         Arc::clone(pool)
     }
@@ -158,11 +154,8 @@ impl Remote {
         for (attempt, endpoint) in self.picker.candidates().iter().enumerate() {
             let replica = self.pool(endpoint);
             let outcome = timeout(OPEN_TIMEOUT, call_replica(&replica, &call)).await;
-            match outcome.unwrap_or_else(|_| {
-                Err(Failure::Unreachable(format!(
-                    "timed out after {OPEN_TIMEOUT:?}"
-                )))
-            }) {
+            let timed_out = |_| Failure::Unreachable(format!("timed out after {OPEN_TIMEOUT:?}"));
+            match outcome.map_err(timed_out).flatten() {
                 Ok(response) => {
                     if attempt > 0 {
                         self.picker.prefer(endpoint);
@@ -237,13 +230,10 @@ fn overloaded() -> Status {
 impl Replicas for Remote {
     fn open(&self, client: Client) -> BoxFuture<'_, Result<Box<dyn Io>, Status>> {
         Box::pin(async move {
+            let certificate = client.cert.map(|cert| cert.0.der.clone());
             let forwarded = proto::ForwardedClient {
-                certificate: client
-                    .cert
-                    .map_or_else(Bytes::new, |cert| cert.0.der.clone()),
-                peer_address: client
-                    .peer
-                    .map_or_else(String::new, |peer| peer.to_string()),
+                certificate: certificate.unwrap_or_default(),
+                peer_address: client.peer.map(|it| it.to_string()).unwrap_or_default(),
                 takes_over: client.takes_over,
             };
             // A failed attempt consumes its request stream, so each attempt creates a channel, and the successful one returns it.
@@ -268,10 +258,12 @@ impl Replicas for Remote {
                 .try_recv()
                 .map_err(|_| Status::internal("the forwarding stream has no sender"))?;
             let (local_io, remote_io) = tokio::io::duplex(GATEWAY_STREAM_BYTES);
-            spawn(
-                TaskKind::Request,
-                copy_bidirectional(remote_io, response, sender),
-            );
+            spawn(TaskKind::Request, async move {
+                let Leased { inner, lease } = response;
+                let incoming = inner.into_inner().map_ok(|message| message.data);
+                pipe::copy_bidirectional(remote_io, incoming, sender).await;
+                drop(lease);
+            });
             Ok(Box::new(local_io) as Box<dyn Io>)
         })
     }
@@ -311,16 +303,4 @@ impl Replicas for Remote {
             })
         })
     }
-}
-
-/// Copies the bytes of a stream, and releases its lease when it ends.
-async fn copy_bidirectional(
-    remote_io: tokio::io::DuplexStream,
-    response: Leased<tonic::Response<tonic::Streaming<proto::ForwardResponse>>>,
-    sender: mpsc::Sender<Bytes>,
-) {
-    let Leased { inner, lease } = response;
-    let incoming = inner.into_inner().map_ok(|message| message.data);
-    pipe::copy_bidirectional(remote_io, incoming, sender).await;
-    drop::<Lease>(lease);
 }

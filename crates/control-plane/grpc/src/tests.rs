@@ -37,11 +37,33 @@ fn create(name: &str) -> proto::CreateRequest {
     }
 }
 
-fn request_as<T>(token: &str, message: T) -> Request<T> {
-    let mut request = Request::new(message);
-    let bearer = format!("Bearer {token}").parse().unwrap();
-    request.metadata_mut().insert("authorization", bearer);
+fn get(name: &str) -> proto::GetRequest {
+    proto::GetRequest {
+        r#ref: pods(name),
+        allow_stale: false,
+    }
+}
+
+fn watch(resume_token: &str) -> proto::WatchRequest {
+    proto::WatchRequest {
+        r#ref: pods(""),
+        resume_token: resume_token.into(),
+        ..proto::WatchRequest::default()
+    }
+}
+
+async fn client() -> ObjectServiceClient<Router> {
+    ObjectServiceClient::new(object_routes(testing::server().await).into_axum_router())
+}
+
+fn with_metadata<T>(mut request: Request<T>, key: &'static str, value: &str) -> Request<T> {
+    request.metadata_mut().insert(key, value.parse().unwrap());
     request
+}
+
+fn request_as<T>(token: &str, message: T) -> Request<T> {
+    let bearer = format!("Bearer {token}");
+    with_metadata(Request::new(message), "authorization", &bearer)
 }
 
 fn admin<T>(message: T) -> Request<T> {
@@ -75,20 +97,13 @@ async fn calls_are_recorded_for_the_audit_log() {
     let rules = serde_json::json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]);
     let (server, mut entries) = testing::server_audited(rules).await;
     let mut client = ObjectServiceClient::new(guarded_routes(server));
-    let mut first = admin(create("a"));
-    first
-        .metadata_mut()
-        .insert("audit-id", "mine".parse().unwrap());
+    let first = with_metadata(admin(create("a")), "audit-id", "mine");
     let response = client.create(first).await.unwrap();
     assert_eq!(response.metadata().get("audit-id").unwrap(), "mine");
-    client
-        .create(request_as("wrong", create("b")))
-        .await
-        .unwrap_err();
-    client
-        .create(request_as(PLAIN_TOKEN, create("b")))
-        .await
-        .unwrap_err();
+    for token in ["wrong", PLAIN_TOKEN] {
+        let request = request_as(token, create("b"));
+        client.create(request).await.unwrap_err();
+    }
     let writes = ["c", "a"].map(|name| creation(create(name)));
     for atomic in [false, true] {
         let operations = writes.to_vec();
@@ -112,11 +127,7 @@ async fn calls_are_recorded_for_the_audit_log() {
             "kubernetes-admin post - ResponseComplete 200",
         ]
     );
-    let watch = proto::WatchRequest {
-        r#ref: pods(""),
-        ..proto::WatchRequest::default()
-    };
-    let stream = client.watch(admin(watch)).await.unwrap();
+    let stream = client.watch(admin(watch(""))).await.unwrap();
     assert_eq!(
         recorded(&mut entries),
         ["kubernetes-admin watch pods ResponseStarted 200"]
@@ -126,39 +137,16 @@ async fn calls_are_recorded_for_the_audit_log() {
 
 #[tokio::test]
 async fn objects_are_written_read_watched_and_deleted() {
-    let server = object_routes(testing::server().await).into_axum_router();
-    let mut client = ObjectServiceClient::new(server);
-    let created = client
-        .create(admin(create("a")))
-        .await
-        .unwrap()
-        .into_inner()
-        .object
-        .unwrap();
+    let mut client = client().await;
+    let created = client.create(admin(create("a"))).await.unwrap();
+    let created = created.into_inner().object.unwrap();
     assert!(created.revision > 0 && !created.uid.is_empty());
-    let get = proto::GetRequest {
-        r#ref: pods("a"),
-        allow_stale: false,
-    };
-    let got = client
-        .get(admin(get))
-        .await
-        .unwrap()
-        .into_inner()
-        .object
-        .unwrap();
-    assert_eq!(got.json, created.json);
+    let got = client.get(admin(get("a"))).await.unwrap().into_inner();
+    assert_eq!(got.object.unwrap().json, created.json);
 
-    let watch = proto::WatchRequest {
-        r#ref: pods(""),
-        ..proto::WatchRequest::default()
-    };
-    let mut events = client.watch(admin(watch)).await.unwrap().into_inner();
+    let mut events = client.watch(admin(watch(""))).await.unwrap().into_inner();
     let first = events.next().await.unwrap().unwrap();
-    assert_eq!(
-        (first.r#type(), first.resume_token.as_str()),
-        (Type::Added, "")
-    );
+    assert_eq!((first.r#type(), &*first.resume_token), (Type::Added, ""));
     let end = events.next().await.unwrap().unwrap();
     assert_eq!(end.r#type(), Type::InitialEnd);
 
@@ -169,11 +157,7 @@ async fn objects_are_written_read_watched_and_deleted() {
         ..proto::DeleteRequest::default()
     };
     client.delete(admin(delete)).await.unwrap();
-    let resume = proto::WatchRequest {
-        r#ref: pods(""),
-        resume_token: end.resume_token,
-        ..proto::WatchRequest::default()
-    };
+    let resume = watch(&end.resume_token);
     let mut resumed = client.watch(admin(resume)).await.unwrap().into_inner();
     let mut last = resumed.next().await.unwrap().unwrap();
     if last.r#type() == Type::Modified {
@@ -184,8 +168,7 @@ async fn objects_are_written_read_watched_and_deleted() {
 
 #[tokio::test]
 async fn pages_of_large_objects_fit_into_messages() {
-    let server = object_routes(testing::server().await).into_axum_router();
-    let mut client = ObjectServiceClient::new(server);
+    let mut client = client().await;
     let maps = Some(proto::ObjectRef {
         resource: "configmaps".into(),
         ..pods("").unwrap()
@@ -236,30 +219,17 @@ async fn unauthenticated_calls_are_rejected_before_the_message_is_read() {
 #[tokio::test]
 async fn errors_carry_codes_and_details() {
     let mut client = ObjectServiceClient::new(guarded_routes(testing::server().await));
-    let get = |name| proto::GetRequest {
-        r#ref: pods(name),
-        allow_stale: false,
-    };
-    let code =
-        |outcome: Result<_, tonic::Status>| outcome.map(|_: tonic::Response<_>| ()).unwrap_err();
-    assert_eq!(
-        code(client.get(Request::new(get("a"))).await).code(),
-        Code::Unauthenticated
-    );
-    assert_eq!(
-        code(client.get(request_as(PLAIN_TOKEN, get("a"))).await).code(),
-        Code::PermissionDenied
-    );
-    assert_eq!(
-        code(client.get(admin(get(""))).await).code(),
-        Code::InvalidArgument
-    );
-    let absent = code(client.get(admin(get("a"))).await);
+    for (request, code) in [
+        (Request::new(get("a")), Code::Unauthenticated),
+        (request_as(PLAIN_TOKEN, get("a")), Code::PermissionDenied),
+        (admin(get("")), Code::InvalidArgument),
+    ] {
+        assert_eq!(client.get(request).await.unwrap_err().code(), code);
+    }
+    let absent = client.get(admin(get("a"))).await.unwrap_err();
     assert_eq!(absent.code(), Code::NotFound);
-    assert_eq!(
-        absent.get_error_details().error_info().unwrap().metadata["name"],
-        "a"
-    );
+    let details = absent.get_error_details();
+    assert_eq!(details.error_info().unwrap().metadata["name"], "a");
     let mut expired = admin(get("a"));
     expired.set_timeout(std::time::Duration::ZERO);
     assert!(client.get(expired).await.is_err());
@@ -267,8 +237,7 @@ async fn errors_carry_codes_and_details() {
 
 #[tokio::test]
 async fn batch_returns_a_result_for_each_operation() {
-    let server = object_routes(testing::server().await).into_axum_router();
-    let mut client = ObjectServiceClient::new(server);
+    let mut client = client().await;
     let mut bad = create("b");
     bad.json = "[".repeat(100_000).into();
     let operations = vec![
@@ -307,32 +276,18 @@ fn atomic(operations: Vec<proto::BatchOperation>) -> Request<proto::BatchRequest
 
 #[tokio::test]
 async fn atomic_batch_is_all_or_nothing() {
-    let server = object_routes(testing::server().await).into_axum_router();
-    let mut client = ObjectServiceClient::new(server);
+    let mut client = client().await;
     let pair = vec![creation(create("a")), creation(create("b"))];
     let results = batch_results(&mut client, atomic(pair)).await;
-    let revisions: Vec<u64> = results
-        .iter()
-        .map(|result| result.object.as_ref().unwrap().revision)
-        .collect();
-    assert_eq!(revisions[1], revisions[0] + 1);
+    let revision = |idx: usize| results[idx].object.as_ref().unwrap().revision;
+    assert_eq!(revision(1), revision(0) + 1);
 
     let conflicting = vec![creation(create("c")), creation(create("a"))];
     let results = batch_results(&mut client, atomic(conflicting)).await;
-    assert_eq!(
-        (results[1].reason.as_str(), results[1].code),
-        ("AlreadyExists", 409)
-    );
-    assert_eq!(
-        (results[0].reason.as_str(), results[0].code),
-        ("Aborted", 409)
-    );
+    let outcomes: Vec<_> = results.iter().map(|it| (&*it.reason, it.code)).collect();
+    assert_eq!(outcomes, [("Aborted", 409), ("AlreadyExists", 409)]);
     assert!(results[0].message.starts_with("operations[1] failed"));
-    let get = proto::GetRequest {
-        r#ref: pods("c"),
-        allow_stale: false,
-    };
-    let absent = client.get(admin(get)).await.unwrap_err();
+    let absent = client.get(admin(get("c"))).await.unwrap_err();
     assert_eq!(absent.code(), Code::NotFound);
 
     let mut bad = create("d");
@@ -344,15 +299,12 @@ async fn atomic_batch_is_all_or_nothing() {
 
 #[tokio::test]
 async fn atomic_batch_rejects_duplicates_and_too_many_operations() {
-    let server = object_routes(testing::server().await).into_axum_router();
-    let mut client = ObjectServiceClient::new(server);
+    let mut client = client().await;
     let twice = vec![creation(create("a")), creation(create("a"))];
     let rejected = client.batch(atomic(twice)).await.unwrap_err();
     assert_eq!(rejected.code(), Code::InvalidArgument);
-    assert!(
-        rejected.message().starts_with("operations[1]: "),
-        "{rejected}"
-    );
+    let message = rejected.message();
+    assert!(message.starts_with("operations[1]: "), "{message}");
     let many = (0..1001)
         .map(|n| creation(create(&format!("p{n}"))))
         .collect();
@@ -362,23 +314,14 @@ async fn atomic_batch_rejects_duplicates_and_too_many_operations() {
 
 #[tokio::test]
 async fn impersonation_is_applied_and_authorized() {
-    let server = object_routes(testing::server().await).into_axum_router();
-    let mut client = ObjectServiceClient::new(server);
-    let mut impersonating = admin(create("a"));
-    let jane = "jane".parse().unwrap();
-    impersonating
-        .metadata_mut()
-        .insert("impersonate-user", jane);
+    let mut client = client().await;
+    let impersonating = with_metadata(admin(create("a")), "impersonate-user", "jane");
     let rejected = client.create(impersonating).await.unwrap_err();
     assert_eq!(rejected.code(), Code::PermissionDenied);
     assert!(rejected.message().contains("User \"jane\" cannot create"));
-    let mut escalating = request_as(PLAIN_TOKEN, create("a"));
-    let admin = "kubernetes-admin".parse().unwrap();
-    escalating.metadata_mut().insert("impersonate-user", admin);
+    let as_jane = request_as(PLAIN_TOKEN, create("a"));
+    let escalating = with_metadata(as_jane, "impersonate-user", "kubernetes-admin");
     let rejected = client.create(escalating).await.unwrap_err();
-    assert!(
-        rejected
-            .message()
-            .contains("User \"jane\" cannot impersonate")
-    );
+    let expected = "User \"jane\" cannot impersonate";
+    assert!(rejected.message().contains(expected));
 }

@@ -1,8 +1,10 @@
 //! Tests of the REST API through its router, on top of an in-memory store.
 
+mod audit;
 mod auth;
 mod component_status;
 mod custom_resources;
+mod extensions;
 mod flow_control;
 mod protobuf;
 mod streams;
@@ -14,7 +16,7 @@ use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::BodyExt as _;
-use kontiki_apiserver::testing::{self, ADMIN_TOKEN};
+use kontiki_apiserver::testing::{self, ADMIN_TOKEN, PLAIN_TOKEN};
 use kontiki_base::limits::REQUEST_BYTES;
 use kontiki_base::task::{TaskKind, spawn};
 use serde_json::{Value, json};
@@ -23,9 +25,8 @@ use tower::ServiceExt as _;
 use crate::handlers::router;
 use crate::{Faces, GatewayOptions};
 
-mod audit;
-mod extensions;
-
+const MERGE_PATCH: &str = "application/merge-patch+json";
+const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const JSON: &str = "application/json";
 const PODS: &str = "/api/v1/namespaces/default/pods";
 
@@ -44,22 +45,35 @@ impl TestResponse {
     }
 
     fn header(&self, name: &str) -> &str {
-        self.headers
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .unwrap_or("")
+        let value = self.headers.get(name);
+        value.and_then(|value| value.to_str().ok()).unwrap_or("")
     }
 
+    #[track_caller]
     fn message(&self) -> String {
         let json = self.json();
-        assert_eq!(
-            json["kind"],
-            "Status",
-            "{}",
-            String::from_utf8_lossy(&self.body)
-        );
+        assert_eq!(json["kind"], "Status", "{self:?}");
         assert_eq!(json["code"], self.code, "{json}");
         json["message"].as_str().unwrap_or("").to_owned()
+    }
+
+    #[track_caller]
+    fn assert_error(&self, code: u16, message: &str) {
+        assert_eq!((self.code, self.message().as_str()), (code, message));
+    }
+
+    #[track_caller]
+    fn assert_error_contains(&self, code: u16, fragment: &str) {
+        assert_eq!(self.code, code, "{self:?}");
+        assert!(self.message().contains(fragment), "{self:?}");
+    }
+
+    fn gunzip(&self) -> Vec<u8> {
+        assert_eq!(self.header("content-encoding"), "gzip");
+        let mut decompressed = Vec::new();
+        let mut decoder = flate2::read::GzDecoder::new(&*self.body);
+        std::io::Read::read_to_end(&mut decoder, &mut decompressed).unwrap();
+        decompressed
     }
 }
 
@@ -82,9 +96,14 @@ impl Client {
         }
     }
 
+    /// Sends a request without a body.
+    async fn call(&self, request: http::request::Builder) -> TestResponse {
+        self.send(request.body(Body::empty()).unwrap()).await
+    }
+
     async fn get(&self, path: &str, accept: &str) -> TestResponse {
         let request = as_admin("GET", path).header("accept", accept);
-        self.send(request.body(Body::empty()).unwrap()).await
+        self.call(request).await
     }
 
     async fn write(
@@ -123,11 +142,18 @@ pub fn serve_http1(router: Router) -> tokio::io::DuplexStream {
     client
 }
 
+fn with_token(token: &str, method: &str, path: &str) -> http::request::Builder {
+    let request = Request::builder().method(method).uri(path);
+    request.header("authorization", format!("Bearer {token}"))
+}
+
 fn as_admin(method: &str, path: &str) -> http::request::Builder {
-    Request::builder()
-        .method(method)
-        .uri(path)
-        .header("authorization", format!("Bearer {ADMIN_TOKEN}"))
+    with_token(ADMIN_TOKEN, method, path)
+}
+
+/// A request from a user who has no permissions unless the test grants them.
+fn as_jane(method: &str, path: &str) -> http::request::Builder {
+    with_token(PLAIN_TOKEN, method, path)
 }
 
 #[tokio::test]
@@ -142,10 +168,8 @@ async fn object_lifecycle() {
 
     let path = format!("{PODS}/a");
     let got = client.get(&path, JSON).await;
-    assert_eq!(
-        (got.code, &got.json()["metadata"]["name"]),
-        (200, &json!("a"))
-    );
+    assert_eq!(got.code, 200);
+    assert_eq!(got.json()["metadata"]["name"], "a");
     assert!(got.json()["metadata"]["resourceVersion"].is_string());
     let yaml = client.get(&path, "application/yaml").await;
     assert_eq!(yaml.header("content-type"), "application/yaml");
@@ -153,22 +177,15 @@ async fn object_lifecycle() {
 
     let patch = r#"{"metadata":{"labels":{"x":"y"}}}"#;
     let patched = client
-        .write("PATCH", &path, "application/merge-patch+json", patch)
-        .await;
-    assert_eq!(
-        patched.json()["metadata"]["labels"]["x"],
-        "y",
-        "{}",
-        patched.json()
-    );
+        .write("PATCH", &path, MERGE_PATCH, patch)
+        .await
+        .json();
+    assert_eq!(patched["metadata"]["labels"]["x"], "y", "{patched}");
     let options = r#"{"kind":"DeleteOptions","apiVersion":"v1","gracePeriodSeconds":0}"#;
     let response = client.write("DELETE", &path, JSON, options).await;
     assert_eq!(response.code, 200);
     let gone = client.get(&path, JSON).await;
-    assert_eq!(
-        (gone.code, gone.message().as_str()),
-        (404, "pods \"a\" not found")
-    );
+    gone.assert_error(404, "pods \"a\" not found");
 }
 
 #[tokio::test]
@@ -196,41 +213,31 @@ async fn lists_support_pagination_tables_and_metadata() {
         client.create_pod(name).await;
     }
     let list = client.get_json(PODS).await;
-    assert_eq!(
-        (&list["kind"], &list["apiVersion"]),
-        (&json!("PodList"), &json!("v1"))
-    );
+    assert_eq!(list["kind"], "PodList");
+    assert_eq!(list["apiVersion"], "v1");
     let items = list["items"].as_array().unwrap();
     assert_eq!(items.len(), 3);
     assert!(items[0].get("kind").is_none() && items[0].get("apiVersion").is_none());
     assert!(items[0]["metadata"]["resourceVersion"].is_string());
-    assert_eq!(
-        client.get("/api/v1/pods", "*/*").await.json()["items"],
-        list["items"]
-    );
+    let all_namespaces = client.get("/api/v1/pods", "*/*").await.json();
+    assert_eq!(all_namespaces["items"], list["items"]);
 
     let page = client.get_json(&format!("{PODS}?limit=2")).await;
     assert_eq!(page["metadata"]["remainingItemCount"], 1);
     let token = page["metadata"]["continue"].as_str().unwrap();
-    let rest = client
-        .get(&format!("{PODS}?limit=2&continue={token}"), "*/*")
-        .await
-        .json();
+    let path = format!("{PODS}?limit=2&continue={token}");
+    let rest = client.get(&path, "*/*").await.json();
     assert_eq!(rest["items"][0]["metadata"]["name"], "c");
     assert!(rest["metadata"].get("continue").is_none());
 
     let accept = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
     let table = client.get(PODS, accept).await.json();
-    assert_eq!(
-        (&table["kind"], &table["rows"][1]["cells"][0]),
-        (&json!("Table"), &json!("b"))
-    );
+    assert_eq!(table["kind"], "Table");
+    assert_eq!(table["rows"][1]["cells"][0], "b");
     assert_eq!(table["rows"][1]["object"]["kind"], "PartialObjectMetadata");
     assert_eq!(table["columnDefinitions"][0]["name"], "Name");
-    let bare = client
-        .get(&format!("{PODS}?includeObject=None"), accept)
-        .await
-        .json();
+    let path = format!("{PODS}?includeObject=None");
+    let bare = client.get(&path, accept).await.json();
     assert!(bare["rows"][0]["object"].is_null());
     let partial = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
     let partial = client.get(PODS, partial).await.json();
@@ -249,15 +256,8 @@ async fn long_lists_are_streamed_and_compressed_on_request() {
     }
     let plain = client.get(PODS, JSON).await;
     assert_eq!(plain.json()["items"].as_array().unwrap().len(), 40);
-    let request = as_admin("GET", PODS)
-        .header("accept-encoding", "gzip")
-        .body(Body::empty());
-    let compressed = client.send(request.unwrap()).await;
-    assert_eq!(compressed.header("content-encoding"), "gzip");
-    let mut decompressed = Vec::new();
-    let mut decoder = flate2::read::GzDecoder::new(&*compressed.body);
-    std::io::Read::read_to_end(&mut decoder, &mut decompressed).unwrap();
-    assert_eq!(decompressed, plain.body);
+    let request = as_admin("GET", PODS).header("accept-encoding", "gzip");
+    assert_eq!(client.call(request).await.gunzip(), plain.body);
 }
 
 #[tokio::test]
@@ -279,10 +279,8 @@ async fn watches_send_frames_bookmarks_and_errors() {
         .lines()
         .map(|line| serde_json::from_str(line).unwrap())
         .collect();
-    assert_eq!(
-        (&frames[0]["type"], &frames[0]["object"]["kind"]),
-        (&json!("ADDED"), &json!("Pod"))
-    );
+    assert_eq!(frames[0]["type"], "ADDED");
+    assert_eq!(frames[0]["object"]["kind"], "Pod");
     assert_eq!(frames[1]["type"], "BOOKMARK");
     let annotations = &frames[1]["object"]["metadata"]["annotations"];
     assert_eq!(annotations["k8s.io/initial-events-end"], "true");
@@ -295,45 +293,36 @@ async fn watches_send_frames_bookmarks_and_errors() {
 async fn request_errors_match_upstream() {
     let client = Client::new().await;
     client.create_pod("a").await;
-    let not_found = "the server could not find the requested resource";
-    let not_allowed = "the server does not allow this method on the requested resource";
-    for (method, path, code, message) in [
-        ("GET", "/api/v1/foos", 404, not_found),
-        ("GET", "/api/v2", 404, not_found),
-        ("GET", "/apis/apps/v1beta2/deployments", 404, not_found),
-        (
-            "GET",
-            "/apis/apps/v1/namespaces/default/pods",
-            404,
-            not_found,
-        ),
-        ("GET", "/api/v1/namespaces/default/nodes/x", 404, not_found),
-        ("POST", "/api/v1/pods", 405, not_allowed),
-        ("PUT", PODS, 405, not_allowed),
-        ("DELETE", "/api/v1/namespaces", 405, not_allowed),
-        ("POST", &*format!("{PODS}/a/log"), 405, not_allowed),
-        ("DELETE", &*format!("{PODS}/a/status"), 405, not_allowed),
-        ("POST", "/version", 405, not_allowed),
-        (
-            "GET",
-            "/api/v1/pods?limit=x",
-            400,
-            "strconv.ParseInt: parsing \"x\": invalid syntax",
-        ),
-        ("GET", "/api/v1/pods?x=%zz", 400, "invalid URL escape"),
-        (
-            "GET",
-            "/api/v1/pods?timeout=soon",
-            400,
-            "invalid timeout specified in the request URL: \"soon\"",
-        ),
+    for path in [
+        "/api/v1/foos",
+        "/api/v2",
+        "/apis/apps/v1beta2/deployments",
+        "/apis/apps/v1/namespaces/default/pods",
+        "/api/v1/namespaces/default/nodes/x",
     ] {
-        let response = client.write(method, path, JSON, Body::empty()).await;
-        assert_eq!(
-            (response.code, response.message().as_str()),
-            (code, message),
-            "{method} {path}"
-        );
+        let response = client.write("GET", path, JSON, "").await;
+        response.assert_error(404, "the server could not find the requested resource");
+    }
+    let not_allowed = "the server does not allow this method on the requested resource";
+    for (method, path) in [
+        ("POST", "/api/v1/pods"),
+        ("PUT", PODS),
+        ("DELETE", "/api/v1/namespaces"),
+        ("POST", &format!("{PODS}/a/log")),
+        ("DELETE", &format!("{PODS}/a/status")),
+        ("POST", "/version"),
+    ] {
+        let response = client.write(method, path, JSON, "").await;
+        response.assert_error(405, not_allowed);
+    }
+    let invalid_timeout = "invalid timeout specified in the request URL: \"soon\"";
+    for (query, message) in [
+        ("limit=x", "strconv.ParseInt: parsing \"x\": invalid syntax"),
+        ("x=%zz", "invalid URL escape"),
+        ("timeout=soon", invalid_timeout),
+    ] {
+        let response = client.get(&format!("/api/v1/pods?{query}"), JSON).await;
+        response.assert_error(400, message);
     }
     let paths = client.get("/", "*/*").await;
     let listed = String::from_utf8_lossy(&paths.body);
@@ -345,21 +334,13 @@ async fn request_errors_match_upstream() {
         "/livez/nope",
     ] {
         let response = client.get(path, "*/*").await;
-        assert_eq!(
-            (response.code, &*response.body),
-            (404, &b"404 page not found\n"[..]),
-            "{path}"
-        );
+        assert_eq!(response.code, 404, "{path}");
+        assert_eq!(response.body, "404 page not found\n", "{path}");
     }
     assert_eq!(client.get(PODS, "text/html").await.code, 406);
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
-    assert_eq!(
-        client
-            .get(&format!("{PODS}?includeObject=x"), table)
-            .await
-            .code,
-        400
-    );
+    let path = format!("{PODS}?includeObject=x");
+    assert_eq!(client.get(&path, table).await.code, 400);
 }
 
 #[tokio::test]
@@ -369,42 +350,27 @@ async fn malformed_and_oversized_bodies_are_rejected() {
     let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
     let duplicate = r#"{"kind":"Pod","apiVersion":"v1","metadata":{"name":"d","name":"d"},"spec":{"containers":[{"name":"a","image":"i"}]}}"#;
     for (content_type, body, code) in [
-        (JSON, large, 413),
-        (JSON, deep.clone(), 400),
-        ("application/yaml", deep, 400),
-        (JSON, "{".to_owned(), 400),
-        (JSON, String::new(), 400),
-        (JSON, "\u{0}".to_owned(), 400),
-        (
-            "application/vnd.kubernetes.protobuf",
-            "k8s\0".to_owned(),
-            400,
-        ),
-        ("text/plain", "{}".to_owned(), 415),
-        (
-            JSON,
-            r#"{"kind":"Service","apiVersion":"v1"}"#.to_owned(),
-            400,
-        ),
-        (JSON, duplicate.to_owned(), 400),
+        (JSON, &*large, 413),
+        (JSON, &deep, 400),
+        ("application/yaml", &deep, 400),
+        (JSON, "{", 400),
+        (JSON, "", 400),
+        (JSON, "\u{0}", 400),
+        ("application/vnd.kubernetes.protobuf", "k8s\0", 400),
+        ("text/plain", "{}", 415),
+        (JSON, r#"{"kind":"Service","apiVersion":"v1"}"#, 400),
+        (JSON, duplicate, 400),
     ] {
         let start: String = body.chars().take(20).collect();
         let path = format!("{PODS}?fieldValidation=Strict");
+        let body = body.to_owned();
         let response = client.write("POST", &path, content_type, body).await;
-        assert_eq!(
-            response.code,
-            code,
-            "{content_type} {start}: {}",
-            response.message()
-        );
+        assert_eq!(response.code, code, "{content_type} {start}: {response:?}");
     }
     let warned = client.write("POST", PODS, JSON, duplicate).await;
     assert_eq!(warned.code, 201);
-    assert!(
-        warned.header("warning").starts_with("299 - \""),
-        "{:?}",
-        warned.headers
-    );
+    let warning = warned.header("warning");
+    assert!(warning.starts_with("299 - \""), "{warning}");
 
     let request = as_admin("POST", PODS).header("content-encoding", "gzip");
     let response = client.send(request.body(Body::from("x")).unwrap()).await;
@@ -425,50 +391,32 @@ async fn content_type_selects_the_patch_type() {
     let rejected = client.write("PATCH", &path, JSON, "{}").await;
     assert_eq!(rejected.code, 415);
     assert!(rejected.message().ends_with("application/apply-patch+yaml"));
-    let merge = "application/merge-patch+json";
-    let forced = client
-        .write("PATCH", &format!("{path}?force=true"), merge, "{}")
-        .await;
-    assert!(
-        forced
-            .message()
-            .ends_with("force: Forbidden: may not be specified for non-apply patch")
-    );
-    let apply = "application/apply-patch+yaml";
-    let managed = client.write("PATCH", &path, apply, "{}").await;
-    assert!(
-        managed
-            .message()
-            .ends_with("fieldManager: Required value: is required for apply patch")
-    );
-    let json = r#"[{"op":"add","path":"/metadata/labels/j","value":"1"}]"#;
-    let json = client
-        .write("PATCH", &path, "application/json-patch+json", json)
-        .await;
-    assert_eq!(
-        json.json()["metadata"]["labels"]["j"],
-        "1",
-        "{}",
-        json.json()
-    );
+    let forced_path = format!("{path}?force=true");
+    let forced = client.write("PATCH", &forced_path, MERGE_PATCH, "{}").await;
+    let expected = "force: Forbidden: may not be specified for non-apply patch";
+    assert!(forced.message().ends_with(expected));
+    let unmanaged = client.write("PATCH", &path, APPLY_PATCH, "{}").await;
+    let expected = "fieldManager: Required value: is required for apply patch";
+    assert!(unmanaged.message().ends_with(expected));
+
+    let patch = r#"[{"op":"add","path":"/metadata/labels/j","value":"1"}]"#;
+    let json_patch = "application/json-patch+json";
+    let patched = client.write("PATCH", &path, json_patch, patch).await.json();
+    assert_eq!(patched["metadata"]["labels"]["j"], "1", "{patched}");
     let config = "apiVersion: v1\nkind: ConfigMap\nmetadata: {name: c}\ndata: {a: b}\n";
     let path = "/api/v1/namespaces/default/configmaps/c?fieldManager=me";
-    let applied = client.write("PATCH", path, apply, config).await;
-    assert_eq!(
-        (applied.code, &applied.json()["data"]["a"]),
-        (201, &json!("b"))
-    );
-    assert_eq!(client.write("PATCH", path, apply, config).await.code, 200);
+    for code in [201, 200] {
+        let applied = client.write("PATCH", path, APPLY_PATCH, config).await;
+        assert_eq!(applied.code, code);
+        assert_eq!(applied.json()["data"]["a"], "b");
+    }
 }
 
 #[tokio::test]
 async fn legacy_and_aggregated_discovery_are_served() {
     let client = Client::new().await;
     let version = client.get("/version", "*/*").await.json();
-    assert_eq!(
-        (&version["major"], &version["minor"]),
-        (&json!("1"), &json!("35"))
-    );
+    assert_eq!([&version["major"], &version["minor"]], ["1", "35"]);
     assert_eq!(client.get_json("/api").await["kind"], "APIVersions");
     assert_eq!(client.get_json("/apis").await["kind"], "APIGroupList");
     assert_eq!(client.get_json("/apis/apps").await["name"], "apps");
@@ -480,15 +428,13 @@ async fn legacy_and_aggregated_discovery_are_served() {
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
     let aggregated = client.get("/apis", accept).await;
     assert_eq!(aggregated.json()["kind"], "APIGroupDiscoveryList");
-    assert_eq!(
-        aggregated.header("content-type"),
-        accept.split(',').next().unwrap()
-    );
+    let first_clause = accept.split(',').next().unwrap();
+    assert_eq!(aggregated.header("content-type"), first_clause);
     let etag = aggregated.header("etag").to_owned();
     let request = as_admin("GET", "/apis")
         .header("accept", accept)
         .header("if-none-match", etag);
-    let unmodified = client.send(request.body(Body::empty()).unwrap()).await;
+    let unmodified = client.call(request).await;
     assert_eq!((unmodified.code, unmodified.body.len()), (304, 0));
 }
 

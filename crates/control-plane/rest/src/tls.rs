@@ -46,9 +46,8 @@ pub struct ServerCert(ArcSwap<CertifiedKey>);
 impl ServerCert {
     /// Loads a certificate chain and its key.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Arc<Self>, Error> {
-        Ok(Arc::new(Self(ArcSwap::from_pointee(certified_key(
-            cert_pem, key_pem,
-        )?))))
+        let key = certified_key(cert_pem, key_pem)?;
+        Ok(Arc::new(Self(ArcSwap::from_pointee(key))))
     }
 
     /// Replaces the certificate for new connections. Open connections are not affected.
@@ -98,11 +97,8 @@ impl ClientCerts {
     pub fn renew(&self, client_ca_pem: &str) -> Result<(), Error> {
         let new = Arc::new(TrustStore::new(client_ca_pem)?);
         let old = self.0.trust.swap(Arc::clone(&new));
-        if old
-            .authorities
-            .iter()
-            .any(|ca| !new.authorities.contains(ca))
-        {
+        let is_removed = |ca| !new.authorities.contains(ca);
+        if old.authorities.iter().any(is_removed) {
             let now_unix_ms = SystemClock::shared().unix_ms();
             let connections = self.connections();
             connections.close_if(|cert| !self.verifies(&cert.der, now_unix_ms));
@@ -224,25 +220,17 @@ fn certified_key(cert_pem: &str, key_pem: &str) -> Result<CertifiedKey, Error> {
         message: error.to_string(),
     })?;
     let provider = rustls::crypto::ring::default_provider();
-    Ok(CertifiedKey::from_der(
-        certs("server certificate", cert_pem)?,
-        key,
-        &provider,
-    )?)
+    let chain = certs("server certificate", cert_pem)?;
+    Ok(CertifiedKey::from_der(chain, key, &provider)?)
 }
 
 fn certs(what: &'static str, pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let invalid = |message| Error::Pem { what, message };
     let certs = CertificateDer::pem_slice_iter(pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| Error::Pem {
-            what,
-            message: error.to_string(),
-        })?;
+        .map_err(|error| invalid(error.to_string()))?;
     if certs.is_empty() {
-        return Err(Error::Pem {
-            what,
-            message: "no certificate found".into(),
-        });
+        return Err(invalid("no certificate found".into()));
     }
     Ok(certs)
 }

@@ -35,11 +35,8 @@ fn read(runtime: &Runtime, router: &Router, name: &str) -> (u64, AllocationInfo)
             .expect("the request is valid")
     };
     let fetch = |request: Request<Body>| async {
-        let response = router
-            .clone()
-            .oneshot(request)
-            .await
-            .expect("the router is infallible");
+        let response = router.clone().oneshot(request).await;
+        let response = response.expect("the router is infallible");
         assert_eq!(response.status(), 200);
         let mut body = response.into_body();
         let mut n_bytes = 0;
@@ -75,12 +72,8 @@ fn reading_an_object_allocates_its_bytes_once() {
         large_bytes > 100 * small_bytes,
         "{small_bytes} and {large_bytes}"
     );
-    assert!(
-        large.count_total <= small.count_total + SLACK,
-        "{} allocations for the small object, {} for the large one",
-        small.count_total,
-        large.count_total
-    );
+    let is_constant = large.count_total <= small.count_total + SLACK;
+    assert!(is_constant, "{small:?}, then {large:?}");
     let grown = large.bytes_total.saturating_sub(small.bytes_total);
     assert!(
         grown <= large_bytes - small_bytes + SLACK_BYTES,

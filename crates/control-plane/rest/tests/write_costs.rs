@@ -41,11 +41,8 @@ impl TestResponse {
     #[track_caller]
     fn expect(self, code: u16, fragment: &str) -> Self {
         let start = &self.text[..self.text.floor_char_boundary(500)];
-        assert!(
-            self.code == code && self.text.contains(fragment),
-            "{}: {start}",
-            self.code
-        );
+        let is_expected = self.code == code && self.text.contains(fragment);
+        assert!(is_expected, "{}: {start}", self.code);
         self
     }
 
@@ -54,11 +51,8 @@ impl TestResponse {
         let response = self.expect(code, fragment);
         let peak = response.allocated.bytes_max;
         assert!(peak < MAX_PEAK_BYTES, "{fragment}: {} MiB", peak / MIB);
-        assert!(
-            response.text.len() < 3 * MIB as usize,
-            "{fragment}: {} bytes",
-            response.text.len()
-        );
+        let n_bytes = response.text.len();
+        assert!(n_bytes < 3 * MIB as usize, "{fragment}: {n_bytes} bytes");
     }
 }
 
@@ -168,37 +162,28 @@ fn all_verbs(server: &Server, path: &str, object: impl Fn(usize) -> Value) -> Ve
     let stored: Value = serde_json::from_str(&created.text).expect("the response is JSON");
     update["metadata"] = stored["metadata"].clone();
     let apply_path = format!("{object_path}?fieldManager=m&force=true");
-    vec![
-        created,
-        server
-            .send("PUT", &object_path, "json", update.to_string())
-            .expect(200, ""),
-        server
-            .patch(&object_path, MERGE, &object(2))
-            .expect(200, ""),
-        server.patch(&apply_path, APPLY, &object(1)).expect(200, ""),
-        server.patch(&apply_path, APPLY, &object(0)).expect(200, ""),
-    ]
+    let responses = [
+        server.send("PUT", &object_path, "json", update.to_string()),
+        server.patch(&object_path, MERGE, &object(2)),
+        server.patch(&apply_path, APPLY, &object(1)),
+        server.patch(&apply_path, APPLY, &object(0)),
+    ];
+    let updates = responses.map(|response| response.expect(200, ""));
+    [created].into_iter().chain(updates).collect()
 }
 
 #[test]
 fn writes_of_built_in_kinds_are_linear() {
     assert_linear(|n| {
         let template = |round: usize| {
-            let env = many(
-                n,
-                |idx| json!({"name": format!("V{idx}"), "value": round.to_string()}),
-            );
-            let container = json!({"name": "c", "image": "i", "env": env});
+            let variable = |idx| json!({"name": format!("V{idx}"), "value": round.to_string()});
+            let container = json!({"name": "c", "image": "i", "env": many(n, variable)});
             json!({"metadata": {"name": "a"}, "template": {"spec": {"containers": [container]}}})
         };
         let (server, path) = (Server::new(), "/api/v1/namespaces/default/podtemplates");
         let mut responses = all_verbs(&server, path, template);
-        responses.push(
-            server
-                .patch(&format!("{path}/a"), STRATEGIC, &template(2))
-                .expect(200, ""),
-        );
+        let patched = server.patch(&format!("{path}/a"), STRATEGIC, &template(2));
+        responses.push(patched.expect(200, ""));
         responses
     });
 }
@@ -239,20 +224,16 @@ fn pods_with_long_lists_are_linear() {
         }));
         let server = Server::new();
         let label = json!({"metadata": {"labels": {"a": "b"}}});
-        vec![
-            server.post(PODS, &pod).expect(201, ""),
-            server
-                .patch(&format!("{PODS}/a"), MERGE, &label)
-                .expect(200, ""),
-        ]
+        let created = server.post(PODS, &pod).expect(201, "");
+        let patched = server.patch(&format!("{PODS}/a"), MERGE, &label);
+        vec![created, patched.expect(200, "")]
     });
 }
 
 #[test]
 fn oversized_defaults_are_rejected_before_they_are_built() {
-    let server = Server::with_things(list_of(
-        json!({"type": "string", "default": "x".repeat(10_000)}),
-    ));
+    let field = json!({"type": "string", "default": "x".repeat(10_000)});
+    let server = Server::with_things(list_of(field));
     let thing = named(many(30_000, |_| json!({})));
     server
         .post(THINGS, &thing)
@@ -262,24 +243,17 @@ fn oversized_defaults_are_rejected_before_they_are_built() {
         .patch(&apply_path, APPLY, &thing)
         .expect_cheap(413, "the defaults");
 
-    let pod = |n| named(json!({"containers": many(n, |_| json!({}))}));
-    server
-        .post(PODS, &pod(100_000))
-        .expect_cheap(413, "too many items");
-    server
-        .post(PODS, &pod(30_000))
-        .expect_cheap(413, "defaults");
+    let create_pod = |n| server.post(PODS, &named(json!({"containers": many(n, |_| json!({}))})));
+    create_pod(100_000).expect_cheap(413, "too many items");
+    create_pod(30_000).expect_cheap(413, "defaults");
 
     let defaults: Value = (0..2_000)
         .map(|idx| (format!("example.com/r{idx}"), "1"))
         .collect();
     let range = named(json!({"limits": [{"type": "Container", "default": defaults}]}));
-    server
-        .post("/api/v1/namespaces/default/limitranges", &range)
-        .expect(201, "");
-    server
-        .post(PODS, &pod(2_000))
-        .expect_cheap(413, "the defaults");
+    let path = "/api/v1/namespaces/default/limitranges";
+    server.post(path, &range).expect(201, "");
+    create_pod(2_000).expect_cheap(413, "the defaults");
 }
 
 #[test]
@@ -288,16 +262,10 @@ fn stored_object_stays_usable_after_an_oversized_default_is_added() {
     let mut thing = named(many(30_000, |_| json!({})));
     thing["metadata"]["finalizers"] = json!(["example.com/keep"]);
     server.post(THINGS, &thing).expect(201, "");
-    let changed = definition(list_of(
-        json!({"type": "string", "default": "x".repeat(10_000)}),
-    ));
-    server
-        .patch(
-            &format!("{DEFINITIONS}/things.example.com"),
-            MERGE,
-            &changed,
-        )
-        .expect(200, "");
+    let field = json!({"type": "string", "default": "x".repeat(10_000)});
+    let changed = definition(list_of(field));
+    let path = format!("{DEFINITIONS}/things.example.com");
+    server.patch(&path, MERGE, &changed).expect(200, "");
 
     let object_path = format!("{THINGS}/a");
     server.call("GET", &object_path).expect_cheap(200, "[{},{}");
@@ -360,14 +328,12 @@ fn repeated_items_in_a_strategic_merge_patch_are_limited() {
     pod["spec"]["containers"][0]["env"] = many(2_000, |idx| json!({"name": format!("V{idx}")}));
     server.post(PODS, &pod).expect(201, "");
     let item = json!({"name": "app", "env": [{"name": "V0"}]});
-    let patch = |n| json!({"spec": {"containers": many(n, |_| item.clone())}});
-    let object_path = format!("{PODS}/a");
-    server
-        .patch(&object_path, STRATEGIC, &patch(2))
-        .expect(200, "");
-    server
-        .patch(&object_path, STRATEGIC, &patch(5_000))
-        .expect_cheap(413, "merges repeatedly");
+    let patch = |n| {
+        let patch = json!({"spec": {"containers": many(n, |_| item.clone())}});
+        server.patch(&format!("{PODS}/a"), STRATEGIC, &patch)
+    };
+    patch(2).expect(200, "");
+    patch(5_000).expect_cheap(413, "merges repeatedly");
 }
 
 #[test]
@@ -376,10 +342,8 @@ fn yaml_aliases_multiply_neither_size_nor_depth() {
     let create = |yaml: String| server.send("POST", CONFIG_MAPS, "yaml", yaml);
     let ten = |name: &str| vec![format!("*{name}"); 10].join(",");
     let (text, a, b, c) = ("x".repeat(500_000), ten("a"), ten("b"), ten("c"));
-    create(format!(
-        "a: &a {text}\nb: &b [{a}]\nc: &c [{b}]\nd: [{c}]\n"
-    ))
-    .expect_cheap(400, "YAML");
+    let yaml = format!("a: &a {text}\nb: &b [{a}]\nc: &c [{b}]\nd: [{c}]\n");
+    create(yaml).expect_cheap(400, "YAML");
 
     let (open, close) = ("[".repeat(90), "]".repeat(90));
     let levels: String = (1..12)

@@ -4,7 +4,7 @@ use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::{Cause, Details, Reason, Status};
 use kontiki_scheme::kind::Subresource;
-use kontiki_scheme::managed_fields::{Shape, duplicates};
+use kontiki_scheme::managed_fields::{Shape, repeated};
 use serde_json::Value;
 
 use crate::body::Body;

@@ -98,19 +98,13 @@ mod tests {
             failures.record(one);
         }
         assert_eq!(failures.retry_after(one), Some(WINDOW));
-        assert_eq!(
-            failures.retry_after(peer("[::ffff:10.0.0.1]:9")),
-            Some(WINDOW)
-        );
+        let mapped = peer("[::ffff:10.0.0.1]:9");
+        assert_eq!(failures.retry_after(mapped), Some(WINDOW));
         assert_eq!(failures.retry_after(other), None);
         clock.advance(WINDOW);
         assert_eq!(failures.retry_after(one), None);
         failures.record(one);
-        assert_eq!(
-            failures.retry_after(one),
-            None,
-            "the count restarts with a new window"
-        );
+        assert_eq!(failures.retry_after(one), None, "a new window has begun");
     }
 
     #[test]

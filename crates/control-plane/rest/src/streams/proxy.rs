@@ -88,10 +88,8 @@ fn redirect_with_slash(uri: &Uri) -> Response {
 /// Builds the request for the backend: without credentials, and with the client's address.
 fn upstream_request(request: Request, links: &Links) -> Result<http::Request<Body>, Status> {
     let (mut parts, body) = request.into_parts();
-    let peer = parts
-        .extensions
-        .get::<ConnectInfo<std::net::SocketAddr>>()
-        .map(|peer| peer.0.ip().to_string());
+    let peer = parts.extensions.get::<ConnectInfo<std::net::SocketAddr>>();
+    let peer = peer.map(|peer| peer.0.ip().to_string());
     reverse_proxy::strip_hop_by_hop(&mut parts.headers);
     reverse_proxy::remove_headers(&mut parts.headers, |name| {
         name.as_str().starts_with("impersonate-")
@@ -104,12 +102,8 @@ fn upstream_request(request: Request, links: &Links) -> Result<http::Request<Bod
         parts.headers.insert(HOST, host);
     }
     if let Some(peer) = peer {
-        let mut hops: Vec<&str> = parts
-            .headers
-            .get_all(&FORWARDED_FOR)
-            .iter()
-            .filter_map(|value| value.to_str().ok())
-            .collect();
+        let hops = parts.headers.get_all(&FORWARDED_FOR).iter();
+        let mut hops: Vec<&str> = hops.filter_map(|value| value.to_str().ok()).collect();
         hops.push(&peer);
         if let Ok(value) = HeaderValue::try_from(hops.join(", ")) {
             parts.headers.insert(FORWARDED_FOR, value);
@@ -156,29 +150,19 @@ fn client_response(response: http::Response<Incoming>, links: &Links) -> Respons
     reverse_proxy::remove_headers(&mut parts.headers, |name| {
         CORS_HEADERS.contains(&name.as_str())
     });
-    if let Some(location) = parts
-        .headers
-        .get(LOCATION)
-        .and_then(|value| value.to_str().ok())
-    {
+    let text = |name| parts.headers.get(name)?.to_str().ok();
+    if let Some(location) = text(LOCATION) {
         if let Ok(location) = HeaderValue::try_from(links.rewrite(location)) {
             parts.headers.insert(LOCATION, location);
         }
         return http::Response::from_parts(parts, Body::new(body));
     }
-    let content_type = parts
-        .headers
-        .get(CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok()?.split(';').next())
-        .map(str::trim);
-    if content_type != Some("text/html") {
+    let content_type = text(CONTENT_TYPE).and_then(|value| value.split(';').next());
+    if content_type.map(str::trim) != Some("text/html") {
         return http::Response::from_parts(parts, Body::new(body));
     }
-    let encoding = parts
-        .headers
-        .get(CONTENT_ENCODING)
-        .and_then(|value| value.to_str().ok());
-    let Some(rewriter) = html::Rewriter::new(links.clone(), encoding.unwrap_or_default()) else {
+    let encoding = text(CONTENT_ENCODING).unwrap_or_default();
+    let Some(rewriter) = html::Rewriter::new(links.clone(), encoding) else {
         // Like upstream, forward pages in unknown encodings unchanged.
         return http::Response::from_parts(parts, Body::new(body));
     };

@@ -34,10 +34,8 @@ mod tests {
         let offer = |headers: &mut HeaderMap, protocols| {
             headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocols));
         };
-        offer(
-            &mut headers,
-            "a, base64url.bearer.authorization.k8s.io.dG9rZW4,b",
-        );
+        let offered = "a, base64url.bearer.authorization.k8s.io.dG9rZW4,b";
+        offer(&mut headers, offered);
         assert_eq!(take(&mut headers).as_deref(), Some("token"));
         assert_eq!(headers[SEC_WEBSOCKET_PROTOCOL], "a, b");
         assert_eq!(take(&mut headers), None);

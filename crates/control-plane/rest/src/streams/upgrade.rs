@@ -72,16 +72,14 @@ pub fn switch<F: Future<Output = ()> + Send>(
 
 /// Determines the protocol that a request wants to switch to. Errors are the same as upstream's.
 pub fn parse(method: &Method, headers: &HeaderMap) -> Result<UpgradeRequest, Rejection> {
-    let connection = header_list(headers, &CONNECTION);
-    if !connection
-        .iter()
-        .any(|item| item.eq_ignore_ascii_case("upgrade"))
-    {
+    let lists = |header, value: &str| {
+        let items = header_list(headers, &header);
+        items.iter().any(|item| item.eq_ignore_ascii_case(value))
+    };
+    if !lists(CONNECTION, "upgrade") {
         return Err(upgrade_required());
     }
-    let upgrade = header_list(headers, &UPGRADE);
-    let has_protocol = |name: &str| upgrade.iter().any(|item| item.eq_ignore_ascii_case(name));
-    if has_protocol("websocket") && *method == Method::GET {
+    if lists(UPGRADE, "websocket") && *method == Method::GET {
         let key = headers.get(SEC_WEBSOCKET_KEY).map(HeaderValue::as_bytes);
         let version = headers.get(SEC_WEBSOCKET_VERSION);
         let key = key.filter(|key| STANDARD.decode(key).is_ok_and(|key| key.len() == 16));
@@ -91,7 +89,7 @@ pub fn parse(method: &Method, headers: &HeaderMap) -> Result<UpgradeRequest, Rej
         let offered = header_list(headers, &SEC_WEBSOCKET_PROTOCOL);
         return Ok(UpgradeRequest::WebSocket(accept(key), offered));
     }
-    if has_protocol("SPDY/3.1") {
+    if lists(UPGRADE, "SPDY/3.1") {
         return Ok(UpgradeRequest::Spdy(header_list(headers, &STREAM_PROTOCOL)));
     }
     Err(upgrade_required())
@@ -161,12 +159,8 @@ pub fn websocket_protocol(
 }
 
 fn first_supported(offered: &[String], supported: &[&'static str]) -> Option<&'static str> {
-    offered.iter().find_map(|name| {
-        supported
-            .iter()
-            .copied()
-            .find(|supported| supported == name)
-    })
+    let find = |name: &String| supported.iter().copied().find(|it| it == name);
+    offered.iter().find_map(find)
 }
 
 /// The first of the client's stream protocols that the server supports.
@@ -233,15 +227,8 @@ mod tests {
     use super::*;
 
     fn headers(lines: &[(&'static str, &'static str)]) -> HeaderMap {
-        lines
-            .iter()
-            .map(|(name, value)| {
-                (
-                    HeaderName::from_static(name),
-                    HeaderValue::from_static(value),
-                )
-            })
-            .collect()
+        let parse = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+        lines.iter().map(parse).collect::<HeaderMap>()
     }
 
     #[test]

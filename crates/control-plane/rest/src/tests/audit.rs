@@ -1,15 +1,8 @@
 //! Records of the audit log for REST requests: successful, refused, impersonated and long-running ones.
 
-use axum::body::Body;
-use http::Request;
-use http_body_util::BodyExt as _;
 use kontiki_apiserver::audit::Entries;
-use kontiki_apiserver::testing::{self, ADMIN_TOKEN, PLAIN_TOKEN};
-use serde_json::{Value, json};
 
-use super::{Client, PODS, as_admin};
-use crate::GatewayOptions;
-use crate::handlers::router;
+use super::*;
 
 async fn audited(rules: Value) -> (Client, Entries) {
     let (server, entries) = testing::server_audited(rules).await;
@@ -37,21 +30,15 @@ fn summarize(event: &Value) -> String {
     )
 }
 
-fn request_as(token: &str, path: &str) -> Request<Body> {
-    let request = Request::get(path).header("authorization", format!("Bearer {token}"));
-    request.body(Body::empty()).unwrap()
-}
-
 #[tokio::test]
 async fn served_and_rejected_requests_are_audited() {
     let rules = json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]);
     let (client, mut entries) = audited(rules).await;
     client.create_pod("a").await;
-    client.send(request_as("wrong", PODS)).await;
-    client.send(request_as(PLAIN_TOKEN, PODS)).await;
-    client.send(request_as(ADMIN_TOKEN, "/version")).await;
-    let path = format!("{PODS}/none");
-    client.send(request_as(ADMIN_TOKEN, &path)).await;
+    client.call(with_token("wrong", "GET", PODS)).await;
+    client.call(as_jane("GET", PODS)).await;
+    client.call(as_admin("GET", "/version")).await;
+    client.call(as_admin("GET", &format!("{PODS}/none"))).await;
     let events = events(&mut entries);
     let all: Vec<String> = events.iter().map(summarize).collect();
     assert_eq!(
@@ -75,7 +62,7 @@ async fn served_and_rejected_requests_are_audited() {
 async fn client_audit_id_is_echoed_and_recorded() {
     let (client, mut entries) = audited(json!([{"level": "Metadata"}])).await;
     let request = as_admin("GET", PODS).header("audit-id", "mine");
-    let response = client.send(request.body(Body::empty()).unwrap()).await;
+    let response = client.call(request).await;
     assert_eq!(response.header("audit-id"), "mine");
     let response = client.get(PODS, "*/*").await;
     let generated = response.header("audit-id").to_owned();
@@ -91,21 +78,15 @@ async fn impersonation_records_both_users() {
     let rules = json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]);
     let (client, mut entries) = audited(rules).await;
     let request = as_admin("GET", PODS).header("impersonate-user", "jane");
-    client.send(request.body(Body::empty()).unwrap()).await;
-    let mut rejected = request_as(PLAIN_TOKEN, PODS);
-    let name = http::HeaderValue::from_static("bob");
-    rejected.headers_mut().insert("impersonate-user", name);
-    client.send(rejected).await;
+    client.call(request).await;
+    let rejected = as_jane("GET", PODS).header("impersonate-user", "bob");
+    client.call(rejected).await;
     let events = events(&mut entries);
-    assert_eq!(
-        summarize(&events[0]),
-        "kubernetes-admin list pods ResponseComplete 403 forbid"
-    );
+    let expected = "kubernetes-admin list pods ResponseComplete 403 forbid";
+    assert_eq!(summarize(&events[0]), expected);
     assert_eq!(events[0]["impersonatedUser"]["username"], "jane");
-    assert_eq!(
-        summarize(&events[1]),
-        "jane list pods ResponseComplete 403 -"
-    );
+    let expected = "jane list pods ResponseComplete 403 -";
+    assert_eq!(summarize(&events[1]), expected);
     assert_eq!(events[1].get("impersonatedUser"), None);
 }
 
@@ -120,25 +101,17 @@ async fn bodies_are_recorded_according_to_the_policy() {
     client.get(PODS, "*/*").await;
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"key": "hidden"}}).to_string();
     let secrets = "/api/v1/namespaces/default/secrets";
-    client
-        .write("POST", secrets, "application/json", secret)
-        .await;
+    client.write("POST", secrets, JSON, secret).await;
     client.get(&format!("{secrets}/s"), "*/*").await;
     let path = format!("{PODS}/a");
     let patch = json!({"metadata": {"labels": {"a": "b"}}}).to_string();
-    client
-        .write("PATCH", &path, "application/merge-patch+json", patch)
-        .await;
+    client.write("PATCH", &path, MERGE_PATCH, patch).await;
     let delete = json!({"kind": "DeleteOptions", "apiVersion": "v1", "gracePeriodSeconds": 0});
     client
-        .write("DELETE", &path, "application/json", delete.to_string())
+        .write("DELETE", &path, JSON, delete.to_string())
         .await;
     let events = events(&mut entries);
-    assert!(
-        !events
-            .iter()
-            .any(|event| event.to_string().contains("hidden"))
-    );
+    assert!(!json!(events).to_string().contains("hidden"));
     let complete: Vec<&Value> = events
         .iter()
         .filter(|event| event["stage"] == "ResponseComplete")
@@ -147,10 +120,8 @@ async fn bodies_are_recorded_according_to_the_policy() {
     assert_eq!(created["requestObject"]["metadata"]["name"], "a");
     assert_eq!(created["responseObject"]["kind"], "Pod");
     assert_eq!(listed["responseObject"]["kind"], "PodList");
-    assert_eq!(
-        listed["responseObject"]["items"][0]["metadata"]["name"],
-        "a"
-    );
+    let items = &listed["responseObject"]["items"];
+    assert_eq!(items[0]["metadata"]["name"], "a");
     assert_eq!(complete[4]["requestObject"]["metadata"]["labels"]["a"], "b");
     assert_eq!(deleted["requestObject"]["gracePeriodSeconds"], 0);
     assert_eq!(deleted["verb"], "delete");
@@ -160,21 +131,20 @@ async fn bodies_are_recorded_according_to_the_policy() {
 async fn watches_are_audited_at_start_and_end() {
     let rules = json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]);
     let (client, mut entries) = audited(rules).await;
-    let watch = format!("{PODS}?watch=1");
-    let response = client.response(request_as(ADMIN_TOKEN, &watch)).await;
-    let started = events(&mut entries);
+    let start_watch = |query: &str| {
+        let request = as_admin("GET", &format!("{PODS}?watch=1{query}"));
+        client.response(request.body(Body::empty()).unwrap())
+    };
+    let mut summaries = || Vec::from_iter(events(&mut entries).iter().map(summarize));
+    let response = start_watch("").await;
     let expected = "kubernetes-admin watch pods ResponseStarted 200 allow";
-    assert_eq!(
-        started.iter().map(summarize).collect::<Vec<_>>(),
-        [expected]
-    );
+    assert_eq!(summaries(), [expected]);
     drop(response);
-    let ended = events(&mut entries);
     let expected = "kubernetes-admin watch pods ResponseComplete 200 allow";
-    assert_eq!(ended.iter().map(summarize).collect::<Vec<_>>(), [expected]);
+    assert_eq!(summaries(), [expected]);
+
     // A watch that the server ends is recorded too.
-    let watch = format!("{PODS}?watch=1&timeoutSeconds=0&resourceVersion=99999999");
-    let response = client.response(request_as(ADMIN_TOKEN, &watch)).await;
+    let response = start_watch("&timeoutSeconds=0&resourceVersion=99999999").await;
     drop(response.into_body().collect().await);
     assert!(!events(&mut entries).is_empty());
 }

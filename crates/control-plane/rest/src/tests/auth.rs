@@ -2,13 +2,9 @@
 
 use std::convert::Infallible;
 
-use axum::body::Body;
-use bytes::Bytes;
-use http::{Request, Version};
-use kontiki_apiserver::testing::{ADMIN_TOKEN, PLAIN_TOKEN};
-use serde_json::{Value, json};
+use http::Version;
 
-use super::{Client, PODS, as_admin};
+use super::*;
 
 impl Client {
     /// Replaces jane's rules in the namespace `default`.
@@ -22,9 +18,7 @@ impl Client {
         });
         for (resource, object) in [("roles", role), ("rolebindings", binding)] {
             let path = format!("/apis/{group}/v1/namespaces/default/{resource}/janes");
-            let written = self
-                .write("PUT", &path, "application/json", object.to_string())
-                .await;
+            let written = self.write("PUT", &path, JSON, object.to_string()).await;
             assert!(written.code < 300, "{}", written.json());
         }
     }
@@ -33,7 +27,6 @@ impl Client {
 #[tokio::test]
 async fn anonymous_users_only_reach_health_endpoints() {
     let client = Client::new().await;
-    let anonymous = |path: &str| Request::get(path).body(Body::empty()).unwrap();
     for path in [
         "/livez",
         "/readyz",
@@ -41,7 +34,7 @@ async fn anonymous_users_only_reach_health_endpoints() {
         "/livez/ping",
         "/readyz?verbose",
     ] {
-        assert_eq!(client.send(anonymous(path)).await.code, 200, "{path}");
+        assert_eq!(client.call(Request::get(path)).await.code, 200, "{path}");
     }
     for path in [
         "/api",
@@ -53,28 +46,15 @@ async fn anonymous_users_only_reach_health_endpoints() {
         "/nope",
         "/openapi/v3",
     ] {
-        let response = client.send(anonymous(path)).await;
-        assert_eq!(
-            (response.code, response.message().as_str()),
-            (401, "Unauthorized"),
-            "{path}"
-        );
+        let response = client.call(Request::get(path)).await;
+        response.assert_error(401, "Unauthorized");
     }
-    let as_jane = |path: &str| {
-        let request = Request::get(path).header("authorization", format!("Bearer {PLAIN_TOKEN}"));
-        request.body(Body::empty()).unwrap()
-    };
-    let forbidden = client.send(as_jane(PODS)).await;
-    assert_eq!(forbidden.code, 403);
-    assert!(
-        forbidden
-            .message()
-            .contains("User \"jane\" cannot list resource \"pods\"")
-    );
+    let forbidden = client.call(as_jane("GET", PODS)).await;
+    forbidden.assert_error_contains(403, "User \"jane\" cannot list resource \"pods\"");
     for path in ["/metrics", "/version", "/apis", "/nope", "/openid/v1/jwks"] {
         let message = format!("forbidden: User \"jane\" cannot get path \"{path}\"");
-        let response = client.send(as_jane(path)).await;
-        assert_eq!((response.code, response.message()), (403, message));
+        let response = client.call(as_jane("GET", path)).await;
+        response.assert_error(403, &message);
     }
     let metrics = client.get("/metrics", "*/*").await;
     let metrics = String::from_utf8_lossy(&metrics.body);
@@ -82,7 +62,7 @@ async fn anonymous_users_only_reach_health_endpoints() {
         let line = format!("# TYPE kontiki_{name} {kind}\n");
         assert!(metrics.contains(&line), "{name}");
     }
-    let verbose = client.send(anonymous("/livez?verbose=true")).await;
+    let verbose = client.call(Request::get("/livez?verbose=true")).await;
     assert_eq!(verbose.body, "[+]ping ok\nlivez check passed\n");
 }
 
@@ -110,44 +90,38 @@ async fn unknown_resources_are_only_revealed_to_authorized_users() {
              the cluster scope",
         ),
     ] {
-        let as_jane = Request::get(path).header("authorization", format!("Bearer {PLAIN_TOKEN}"));
-        let rejected = client.send(as_jane.body(Body::empty()).unwrap()).await;
-        assert_eq!((rejected.code, rejected.message().as_str()), (403, message));
+        let rejected = client.call(as_jane("GET", path)).await;
+        rejected.assert_error(403, message);
         assert_eq!(client.get(path, "*/*").await.code, 404, "{path}");
     }
     // The same holds for unsupported methods.
     let message = "pods is forbidden: User \"jane\" cannot update resource \"pods\" in API group \"\" in the namespace \
                 \"default\"";
-    let as_jane = Request::put(PODS).header("authorization", format!("Bearer {PLAIN_TOKEN}"));
-    let rejected = client.send(as_jane.body(Body::empty()).unwrap()).await;
-    assert_eq!((rejected.code, rejected.message().as_str()), (403, message));
-    let allowed = client.write("PUT", PODS, "application/json", "{}").await;
+    let rejected = client.call(as_jane("PUT", PODS)).await;
+    rejected.assert_error(403, message);
+    let allowed = client.write("PUT", PODS, JSON, "{}").await;
     assert_eq!(allowed.code, 405);
 }
 
 #[tokio::test]
 async fn authorization_precedes_request_validation() {
     let client = Client::new().await;
-    let json = "application/json";
     for (method, path, accept, content_type, code) in [
-        ("POST", "", "*/*", json, 400),
+        ("POST", "", "*/*", JSON, 400),
         ("POST", "", "*/*", "text/plain", 415),
-        ("POST", "", "text/html", json, 406),
-        ("POST", "?dryRun=x", "*/*", json, 422),
-        ("PUT", "/a", "*/*", json, 400),
-        ("PATCH", "/a", "*/*", json, 415),
-        ("DELETE", "/a", "*/*", json, 400),
-        ("DELETE", "", "*/*", json, 400),
-        ("GET", "?limit=x", "*/*", json, 400),
-        ("GET", "/a/log?tailLines=x", "*/*", json, 400),
+        ("POST", "", "text/html", JSON, 406),
+        ("POST", "?dryRun=x", "*/*", JSON, 422),
+        ("PUT", "/a", "*/*", JSON, 400),
+        ("PATCH", "/a", "*/*", JSON, 415),
+        ("DELETE", "/a", "*/*", JSON, 400),
+        ("DELETE", "", "*/*", JSON, 400),
+        ("GET", "?limit=x", "*/*", JSON, 400),
+        ("GET", "/a/log?tailLines=x", "*/*", JSON, 400),
     ] {
         let send = |token: &str, body: Body| {
-            let request = Request::builder()
-                .method(method)
-                .uri(format!("{PODS}{path}"))
+            let request = with_token(token, method, &format!("{PODS}{path}"))
                 // With HTTP/1, the server would drain the unread body.
                 .version(Version::HTTP_2)
-                .header("authorization", format!("Bearer {token}"))
                 .header("accept", accept)
                 .header("content-type", content_type);
             client.send(request.body(body).unwrap())
@@ -169,23 +143,14 @@ async fn apply_that_creates_needs_create_permission() {
         |verbs: &[&str]| json!([{"apiGroups": [""], "resources": ["configmaps"], "verbs": verbs}]);
     let apply = async || {
         let path = "/api/v1/namespaces/default/configmaps/a?fieldManager=jane";
-        let request = Request::patch(path)
-            .header("authorization", format!("Bearer {PLAIN_TOKEN}"))
-            .header("content-type", "application/apply-patch+yaml");
+        let request = as_jane("PATCH", path).header("content-type", APPLY_PATCH);
         let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}});
-        client
-            .send(request.body(config.to_string().into()).unwrap())
-            .await
+        let request = request.body(config.to_string().into()).unwrap();
+        client.send(request).await
     };
     client.grant(rules(&["patch"])).await;
     let rejected = apply().await;
-    assert_eq!(rejected.code, 403);
-    let cannot = "cannot create resource \"configmaps\"";
-    assert!(
-        rejected.message().contains(cannot),
-        "{}",
-        rejected.message()
-    );
+    rejected.assert_error_contains(403, "cannot create resource \"configmaps\"");
     client.grant(rules(&["create", "patch"])).await;
     assert_eq!(apply().await.code, 201);
 }
@@ -197,18 +162,12 @@ async fn service_account_keys_are_published() {
     assert_eq!(keys.header("content-type"), "application/jwk-set+json");
     assert_eq!(keys.json()["keys"][0]["alg"], "ES256");
     let path = "/.well-known/openid-configuration";
-    let configuration = client.get(path, "*/*").await;
-    assert_eq!(
-        configuration.header("cache-control"),
-        "public, max-age=3600"
-    );
+    let response = client.get(path, "*/*").await;
+    assert_eq!(response.header("cache-control"), "public, max-age=3600");
     let issuer = "https://kubernetes.default.svc.cluster.local";
-    let configuration = configuration.json();
-    assert_eq!(configuration["issuer"], issuer);
-    assert_eq!(
-        configuration["jwks_uri"],
-        format!("{issuer}/openid/v1/jwks")
-    );
+    let discovery = response.json();
+    assert_eq!(discovery["issuer"], issuer);
+    assert_eq!(discovery["jwks_uri"], format!("{issuer}/openid/v1/jwks"));
 }
 
 #[tokio::test]
@@ -216,15 +175,13 @@ async fn reviews_are_create_only_and_honor_impersonation() {
     let client = Client::new().await;
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
     let send = |name: &'static str, value: &'static str| {
-        let request = as_admin("POST", path).header("content-type", "application/json");
+        let request = as_admin("POST", path).header("content-type", JSON);
         let request = request.header(name, value);
         client.send(request.body("{}".into()).unwrap())
     };
     let review = send("accept", "*/*").await;
-    assert_eq!(
-        (review.code, &review.json()["kind"]),
-        (201, &json!("SelfSubjectReview"))
-    );
+    assert_eq!(review.code, 201);
+    assert_eq!(review.json()["kind"], "SelfSubjectReview");
     let table = send("accept", "application/json;as=Table;v=v1;g=meta.k8s.io").await;
     assert_eq!(table.code, 406, "{}", table.json());
     let user = review.json()["status"]["userInfo"].clone();
@@ -233,31 +190,19 @@ async fn reviews_are_create_only_and_honor_impersonation() {
     let message = "selfsubjectreviews.authentication.k8s.io is forbidden: User \
                    \"system:serviceaccount:default:web\" cannot create resource \"selfsubjectreviews\" in API group \
                    \"authentication.k8s.io\" at the cluster scope";
-    assert_eq!(
-        (impersonating.code, impersonating.message().as_str()),
-        (403, message)
-    );
+    impersonating.assert_error(403, message);
     assert_eq!(send("impersonate-group", "x").await.code, 400);
-    for (method, path) in [
-        ("GET", path.to_owned()),
-        ("GET", format!("{path}/x")),
-        ("DELETE", path.to_owned()),
-    ] {
-        assert_eq!(
-            client
-                .write(method, &path, "application/json", "")
-                .await
-                .code,
-            405,
-            "{path}"
-        );
+    for (method, name) in [("GET", ""), ("GET", "/x"), ("DELETE", "")] {
+        let response = client
+            .call(as_admin(method, &format!("{path}{name}")))
+            .await;
+        assert_eq!(response.code, 405, "{method} {name}");
     }
-    let as_jane = Request::post("/api/v1/namespaces/default/pods")
-        .header("authorization", format!("Bearer {PLAIN_TOKEN}"))
+    let request = as_jane("POST", PODS)
         .header("impersonate-user", "kubernetes-admin")
         .header("impersonate-group", "system:masters");
-    let rejected = client.send(as_jane.body(Body::empty()).unwrap()).await;
+    let rejected = client.call(request).await;
     let message = "users \"kubernetes-admin\" is forbidden: User \"jane\" cannot impersonate resource \"users\" in \
                    API group \"\" at the cluster scope";
-    assert_eq!((rejected.code, rejected.message().as_str()), (403, message));
+    rejected.assert_error(403, message);
 }

@@ -38,11 +38,9 @@ async fn client() -> Client {
 #[tokio::test]
 async fn component_statuses_support_list_get_and_selectors() {
     let client = client().await;
-    let response = client.get(PATH, "application/json").await;
-    assert_eq!(
-        response.header("warning"),
-        "299 - \"v1 ComponentStatus is deprecated in v1.19+\""
-    );
+    let response = client.get(PATH, JSON).await;
+    let warning = "299 - \"v1 ComponentStatus is deprecated in v1.19+\"";
+    assert_eq!(response.header("warning"), warning);
     let expected = json!({
         "kind": "ComponentStatusList", "apiVersion": "v1", "metadata": {}, "items": [
             {"metadata": {"name": "scheduler"},
@@ -52,9 +50,7 @@ async fn component_statuses_support_list_get_and_selectors() {
         ],
     });
     assert_eq!(response.json(), expected);
-    let one = client
-        .get(&format!("{PATH}/store-b"), "application/json")
-        .await;
+    let one = client.get(&format!("{PATH}/store-b"), JSON).await;
     let mut single = expected["items"][1].clone();
     single["apiVersion"] = "v1".into();
     single["kind"] = "ComponentStatus".into();
@@ -62,13 +58,8 @@ async fn component_statuses_support_list_get_and_selectors() {
     let selected = format!("{PATH}?fieldSelector=metadata.name=scheduler");
     let selected = client.get_json(&selected).await;
     assert_eq!(selected["items"].as_array().map(Vec::len), Some(1));
-    let absent = client
-        .get(&format!("{PATH}/nobody"), "application/json")
-        .await;
-    assert_eq!(
-        (absent.code, absent.message().as_str()),
-        (404, "componentstatuses \"nobody\" not found")
-    );
+    let absent = client.get(&format!("{PATH}/nobody"), JSON).await;
+    absent.assert_error(404, "componentstatuses \"nobody\" not found");
     let table = "application/json;as=Table;v=v1;g=meta.k8s.io";
     let table = client.get(PATH, table).await.json();
     assert_eq!(table["rows"][1]["cells"][1], "Unhealthy");
@@ -81,27 +72,18 @@ async fn component_statuses_support_list_get_and_selectors() {
 #[tokio::test]
 async fn component_statuses_reject_writes_and_watches() {
     let client = client().await;
-    let watch = client
-        .get(&format!("{PATH}?watch=true"), "application/json")
-        .await;
-    assert_eq!(watch.code, 405);
-    assert_eq!(
-        watch.message(),
-        "watch is not supported on resources of kind \"componentstatuses\""
-    );
+    let watch = client.get(&format!("{PATH}?watch=true"), JSON).await;
+    let message = "watch is not supported on resources of kind \"componentstatuses\"";
+    watch.assert_error(405, message);
     let body = json!({"metadata": {"name": "mine"}}).to_string();
     for (method, path) in [
         ("POST", PATH.to_owned()),
         ("DELETE", format!("{PATH}/scheduler")),
     ] {
-        let response = client
-            .write(method, &path, "application/json", body.clone())
-            .await;
+        let response = client.write(method, &path, JSON, body.clone()).await;
         assert_eq!(response.code, 405, "{method}");
     }
     let apply = format!("{PATH}/mine?fieldManager=me");
-    let applied = client
-        .write("PATCH", &apply, "application/apply-patch+yaml", body)
-        .await;
+    let applied = client.write("PATCH", &apply, APPLY_PATCH, body).await;
     assert_eq!(applied.code, 405);
 }

@@ -1,12 +1,9 @@
 //! Custom resources: discovery, OpenAPI, Tables and warnings.
 
 use kontiki_apiserver::ApiServer;
-use kontiki_apiserver::testing::{self, define};
-use serde_json::{Value, json};
+use kontiki_apiserver::testing::define;
 
-use super::Client;
-use crate::GatewayOptions;
-use crate::handlers::router;
+use super::*;
 
 const CRONTABS: &str = "/apis/stable.example.com/v1/namespaces/default/crontabs";
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
@@ -41,7 +38,7 @@ async fn server_with_crd() -> (ApiServer, Client) {
     (server, client)
 }
 
-async fn create(client: &Client, name: &str) -> super::TestResponse {
+async fn create(client: &Client, name: &str) -> TestResponse {
     let object = json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab",
         "metadata": {"name": name}, "spec": {"cron": "* *", "unknown": 1}});
     client.post_json(CRONTABS, &object).await
@@ -59,14 +56,10 @@ async fn custom_resources_appear_in_discovery() {
     let all = client.get("/apis", AGGREGATED).await.json();
     let last = all["items"].as_array().unwrap().last().unwrap();
     assert_eq!(last["metadata"]["name"], "stable.example.com");
-    assert_eq!(
-        last["versions"][0]["resources"][0]["categories"],
-        json!(["all"])
-    );
-    assert_eq!(
-        client.get("/apis/other.example.com/v1", "*/*").await.code,
-        404
-    );
+    let resource = &last["versions"][0]["resources"][0];
+    assert_eq!(resource["categories"], json!(["all"]));
+    let unknown = client.get("/apis/other.example.com/v1", "*/*").await;
+    assert_eq!(unknown.code, 404);
 }
 
 #[tokio::test]
@@ -80,12 +73,10 @@ async fn custom_resources_appear_in_openapi() {
         schema["x-kubernetes-group-version-kind"],
         json!([{"group": "stable.example.com", "version": "v1", "kind": "CronTab"}])
     );
+    let spec = &schema["properties"]["spec"]["properties"];
+    assert_eq!(spec["cron"]["description"], "When.");
     assert_eq!(
-        schema["properties"]["spec"]["properties"]["cron"]["description"],
-        "When."
-    );
-    assert_eq!(
-        schema["properties"]["spec"]["properties"]["either"],
+        spec["either"],
         json!({"anyOf": [{"type": "integer"}, {"type": "string"}], "x-kubernetes-int-or-string": true})
     );
     assert!(schema["properties"]["metadata"]["allOf"].is_array());
@@ -102,10 +93,8 @@ async fn custom_resources_appear_in_openapi() {
     other["spec"]["names"] = json!({"plural": "others", "kind": "Other"});
     define(&server, other).await;
     let again = client.get_json("/openapi/v3").await;
-    assert_ne!(
-        again["paths"]["apis/stable.example.com/v1"],
-        index["paths"]["apis/stable.example.com/v1"]
-    );
+    let changed = "apis/stable.example.com/v1";
+    assert_ne!(again["paths"][changed], index["paths"][changed]);
     assert_eq!(again["paths"]["apis/apps/v1"], apps);
 }
 
@@ -117,36 +106,25 @@ async fn custom_resources_support_tables_and_warnings() {
     let warnings: Vec<&str> = (created.headers.get_all("warning").iter())
         .map(|value| value.to_str().unwrap())
         .collect();
-    assert!(
-        warnings[0].contains("unknown field \\\"spec.unknown\\\""),
-        "{warnings:?}"
-    );
+    let unknown_field = "unknown field \\\"spec.unknown\\\"";
+    assert!(warnings[0].contains(unknown_field), "{warnings:?}");
     assert!(warnings[1].contains("stable.example.com/v1 CronTab is deprecated"));
     let table = client.get(CRONTABS, TABLE).await.json();
     assert_eq!(table["columnDefinitions"][1]["name"], "Spec");
     assert_eq!(table["rows"][0]["cells"], json!(["a", "* *"]));
     let list = client.get_json(CRONTABS).await;
     assert_eq!(list["kind"], "CronTabList");
-    let yaml = client
-        .get(&format!("{CRONTABS}/a"), "application/yaml")
-        .await;
+    let path = format!("{CRONTABS}/a");
+    let yaml = client.get(&path, "application/yaml").await;
     assert!(String::from_utf8_lossy(&yaml.body).contains("cron: "));
     let rejected = client
         .get(CRONTABS, "application/vnd.kubernetes.protobuf")
         .await;
     assert_eq!(rejected.code, 406);
-    let patched = client
-        .write(
-            "PATCH",
-            &format!("{CRONTABS}/a"),
-            "application/strategic-merge-patch+json",
-            "{}",
-        )
-        .await;
+    let strategic = "application/strategic-merge-patch+json";
+    let patched = client.write("PATCH", &path, strategic, "{}").await;
     assert_eq!(patched.code, 415);
-    let missing = client
-        .get(&format!("{CRONTABS}/a/scale"), "application/json")
-        .await;
+    let missing = client.get(&format!("{CRONTABS}/a/scale"), JSON).await;
     assert_eq!(missing.code, 404);
 }
 
@@ -155,16 +133,11 @@ async fn error_responses_carry_warnings() {
     let (_, client) = server_with_crd().await;
     let body = json!({"apiVersion": "stable.example.com/v1", "kind": "CronTab",
         "metadata": {"name": "a"}, "spec": {"cron": 5, "schedule": "* *"}});
-    let body = body.to_string();
-    let rejected = client
-        .write("POST", CRONTABS, "application/json", body)
-        .await;
+    let rejected = client.post_json(CRONTABS, &body).await;
     assert_eq!(rejected.code, 422, "{}", rejected.json());
     let warning = rejected.header("warning");
-    assert!(
-        warning.contains("unknown field \\\"spec.schedule\\\""),
-        "{warning}"
-    );
+    let unknown_field = "unknown field \\\"spec.schedule\\\"";
+    assert!(warning.contains(unknown_field), "{warning}");
 }
 
 #[tokio::test]
@@ -183,15 +156,11 @@ spec:
     let (_, client) = server_with_crd().await;
     let apply = async |validation: &str| {
         let path = format!("{CRONTABS}/a?fieldManager=m&fieldValidation={validation}");
-        let content_type = "application/apply-patch+yaml";
-        client.write("PATCH", &path, content_type, YAML).await
+        client.write("PATCH", &path, APPLY_PATCH, YAML).await
     };
     let rejected = apply("Strict").await;
-    assert_eq!(rejected.code, 400);
-    assert_eq!(
-        rejected.message(),
-        format!("error strict decoding YAML: error converting YAML to JSON: {DUPLICATE_KEY_ERROR}")
-    );
+    let prefix = "error strict decoding YAML: error converting YAML to JSON";
+    rejected.assert_error(400, &format!("{prefix}: {DUPLICATE_KEY_ERROR}"));
     let applied = apply("Warn").await;
     assert_eq!(applied.json()["spec"]["cron"], "b");
     let warning = "line 8: key \\\"cron\\\" already set in map";

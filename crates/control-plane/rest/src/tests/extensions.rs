@@ -21,25 +21,23 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 
+const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
+
+/// A policy that validates new ConfigMaps.
+fn policy(validation: Value) -> Value {
+    let rule = json!({"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]});
+    let spec = json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [validation]});
+    json!({"metadata": {"name": "rules"}, "spec": spec})
+}
+
 #[tokio::test]
 async fn admission_policy_denies_and_warns() {
     let client = Client::new().await;
-    let admission = "/apis/admissionregistration.k8s.io/v1";
-    let policy = json!({
-        "metadata": {"name": "rules"},
-        "spec": {
-            "matchConstraints": {"resourceRules": [
-                {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]},
-            ]},
-            "validations": [{
-                "expression": "has(object.data) && object.data.size() < 2",
-                "messageExpression": "'too much in ' + object.metadata.name",
-            }],
-        },
-    });
-    let written = client
-        .post_json(&format!("{admission}/validatingadmissionpolicies"), &policy)
-        .await;
+    let policy = policy(json!({
+        "expression": "has(object.data) && object.data.size() < 2",
+        "messageExpression": "'too much in ' + object.metadata.name",
+    }));
+    let written = client.post_json(POLICIES, &policy).await;
     assert_eq!(written.code, 201, "{}", written.json());
     let binding = |action: &str| {
         json!({
@@ -51,8 +49,8 @@ async fn admission_policy_denies_and_warns() {
         })
     };
     for action in ["Deny", "Warn"] {
-        let path = format!("{admission}/validatingadmissionpolicybindings");
-        let written = client.post_json(&path, &binding(action)).await;
+        let path = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
+        let written = client.post_json(path, &binding(action)).await;
         assert_eq!(written.code, 201, "{}", written.json());
     }
     let map = |action_label: &str| json!({"metadata": {"name": "m", "labels": {"how": action_label}}, "data": {"a": "", "b": ""}});
@@ -75,25 +73,9 @@ async fn admission_policy_denies_and_warns() {
 #[tokio::test]
 async fn policy_with_an_invalid_expression_is_rejected() {
     let client = Client::new().await;
-    let policy = json!({
-        "metadata": {"name": "rules"},
-        "spec": {
-            "matchConstraints": {"resourceRules": [
-                {"operations": ["CREATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]},
-            ]},
-            "validations": [{"expression": "objct.data == 1"}],
-        },
-    });
-    let path = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
-    let rejected = client.post_json(path, &policy).await;
-    assert_eq!(rejected.code, 422);
-    assert!(
-        rejected
-            .message()
-            .contains("undeclared reference to 'objct'"),
-        "{}",
-        rejected.message()
-    );
+    let policy = policy(json!({"expression": "objct.data == 1"}));
+    let rejected = client.post_json(POLICIES, &policy).await;
+    rejected.assert_error_contains(422, "undeclared reference to 'objct'");
 }
 
 /// A dialer that connects to one address, whatever it is asked for.
@@ -114,10 +96,8 @@ impl Dialer for FixedDialer {
 async fn start_echo_server() -> SocketAddr {
     let key = KeyPair::generate().unwrap();
     let names = vec!["metrics.default.svc".to_owned()];
-    let certificate = CertificateParams::new(names)
-        .unwrap()
-        .self_signed(&key)
-        .unwrap();
+    let params = CertificateParams::new(names).unwrap();
+    let certificate = params.self_signed(&key).unwrap();
     let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = rustls::ServerConfig::builder_with_provider(provider)
@@ -148,34 +128,27 @@ async fn start_echo_server() -> SocketAddr {
 
 async fn echo_request(
     mut request: Request<Incoming>,
-) -> Result<http::Response<http_body_util::Full<Bytes>>, hyper::Error> {
+) -> http::Result<http::Response<http_body_util::Full<Bytes>>> {
     if let Some(protocol) = request.headers().get(UPGRADE).cloned() {
         let upgraded = hyper::upgrade::on(&mut request);
         spawn(TaskKind::Request, async move {
             let (mut reader, mut writer) = tokio::io::split(TokioIo::new(upgraded.await.unwrap()));
             let _ = tokio::io::copy(&mut reader, &mut writer).await;
         });
-        let mut response = http::Response::default();
-        *response.status_mut() = http::StatusCode::SWITCHING_PROTOCOLS;
-        response.headers_mut().insert(UPGRADE, protocol);
-        let upgrade = http::HeaderValue::from_static("Upgrade");
-        response.headers_mut().insert(CONNECTION, upgrade);
-        return Ok(response);
+        let response = http::Response::builder()
+            .status(101)
+            .header(UPGRADE, protocol);
+        let response = response.header(CONNECTION, "Upgrade");
+        return response.body(Default::default());
     }
-    let user = request
-        .headers()
-        .get("x-remote-user")
-        .and_then(|user| user.to_str().ok())
-        .unwrap_or_default();
+    let user = request.headers().get("x-remote-user");
+    let user = user.and_then(|user| user.to_str().ok()).unwrap_or_default();
     let body = json!({
         "kind": "APIResourceList", "method": request.method().as_str(), "path": request.uri().to_string(), "user": user,
         "resources": [{"name": "nodes", "singularName": "", "namespaced": false, "kind": "NodeMetrics", "verbs": ["get"]}],
     });
-    let mut response = http::Response::new(http_body_util::Full::from(body.to_string()));
-    response
-        .headers_mut()
-        .insert("content-type", http::HeaderValue::from_static(JSON));
-    Ok(response)
+    let response = http::Response::builder().header("content-type", JSON);
+    response.body(body.to_string().into())
 }
 
 async fn server_with_api_services() -> (Client, ApiServer) {
@@ -221,12 +194,7 @@ async fn requests_are_proxied_to_aggregated_servers_as_the_user() {
     assert_eq!(response.json()["path"], path);
     assert_eq!(response.json()["method"], "GET");
     assert_eq!(response.json()["user"], "kubernetes-admin");
-    let unauthorized = Request::builder()
-        .uri(path)
-        .header("authorization", format!("Bearer {}", testing::PLAIN_TOKEN))
-        .body(Body::empty())
-        .unwrap();
-    let rejected = client.send(unauthorized).await;
+    let rejected = client.call(as_jane("GET", path)).await;
     assert_eq!(rejected.code, 403);
     assert_eq!(
         rejected.message(),
@@ -269,25 +237,18 @@ async fn unavailable_aggregated_server_only_affects_its_group() {
     assert_eq!(dead.code, 503);
     assert_eq!(client.get(PODS, JSON).await.code, 200);
     let groups = client.get_json("/apis").await;
-    let names: Vec<&str> = groups["groups"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|group| group["name"].as_str())
-        .collect();
+    let groups = groups["groups"].as_array().unwrap();
+    let names: Vec<&str> = groups.iter().filter_map(|it| it["name"].as_str()).collect();
     assert!(
         names.contains(&"apps") && names.ends_with(&["dead.example.com", "metrics.example.com"]),
         "{names:?}"
     );
     let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
     let document = client.get("/apis", aggregated).await.json();
-    let items = document["items"].as_array().cloned().unwrap_or_default();
+    let items = document["items"].as_array().unwrap();
     let first_version = |name: &str| {
-        items
-            .iter()
-            .find(|item| item["metadata"]["name"] == name)
-            .map(|item| item["versions"][0].clone())
-            .unwrap_or_default()
+        let group = items.iter().find(|item| item["metadata"]["name"] == name);
+        &group.unwrap()["versions"][0]
     };
     assert_eq!(first_version("dead.example.com")["freshness"], "Stale");
     let live = first_version("metrics.example.com");

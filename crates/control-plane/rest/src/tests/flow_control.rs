@@ -1,15 +1,9 @@
 //! Flow control as clients observe it: classification headers, waiting, rejections, and exempt requests.
 
-use axum::body::Body;
-use futures::FutureExt as _;
-use http::{Request, StatusCode};
-use kontiki_apiserver::testing::{self, Memory, PLAIN_TOKEN};
+use kontiki_apiserver::testing::Memory;
 use kontiki_apiserver::{Options, Seat};
-use serde_json::json;
 
-use super::{Client, PODS, as_admin};
-use crate::GatewayOptions;
-use crate::handlers::router;
+use super::*;
 
 /// A server with two seats. jane's lists and watches go to a level with a queue, her other requests to one without.
 async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
@@ -26,14 +20,9 @@ async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
     let queue =
         json!({"type": "Queue", "queuing": {"queues": 1, "handSize": 1, "queueLengthLimit": 1}});
     let levels = "prioritylevelconfigurations.flowcontrol.apiserver.k8s.io";
-    testing::create(
-        &server,
-        levels,
-        "",
-        level("rejecting", json!({"type": "Reject"})),
-    )
-    .await;
-    testing::create(&server, levels, "", level("queuing", queue)).await;
+    for (name, response) in [("rejecting", json!({"type": "Reject"})), ("queuing", queue)] {
+        testing::create(&server, levels, "", level(name, response)).await;
+    }
     let schema = |name: &str, verbs: serde_json::Value, precedence: i32| {
         json!({"metadata": {"name": name}, "spec": {
             "priorityLevelConfiguration": {"name": name}, "matchingPrecedence": precedence,
@@ -42,21 +31,11 @@ async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
                 "resourceRules": [{"verbs": verbs, "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}]}]}})
     };
     let schemas = "flowschemas.flowcontrol.apiserver.k8s.io";
-    testing::create(
-        &server,
-        schemas,
-        "",
-        schema("queuing", json!(["list", "watch"]), 100),
-    )
-    .await;
+    let queuing = schema("queuing", json!(["list", "watch"]), 100);
+    testing::create(&server, schemas, "", queuing).await;
     testing::create(&server, schemas, "", schema("rejecting", json!(["*"]), 200)).await;
     let client = Client(router(server.clone(), GatewayOptions::default()));
     (client, server)
-}
-
-fn as_jane(path: &str) -> Request<Body> {
-    let request = Request::get(path).header("authorization", format!("Bearer {PLAIN_TOKEN}"));
-    request.body(Body::empty()).unwrap()
 }
 
 /// Occupies the only seat that jane can get for a verb.
@@ -71,26 +50,23 @@ async fn seat(server: &kontiki_apiserver::ApiServer, verb: &str) -> Seat {
 #[tokio::test]
 async fn responses_name_the_flow_schema_and_priority_level() {
     let (client, server) = small_server().await;
-    let response = client.send(as_jane(PODS)).await;
+    let response = client.call(as_jane("GET", PODS)).await;
     let uid = |resource: &str| {
         let snapshot = server.store().snapshot();
         let resource = format!("{resource}.flowcontrol.apiserver.k8s.io");
-        snapshot
-            .find(&resource, "", "queuing")
-            .unwrap()
-            .header
-            .uid
-            .to_string()
+        let object = snapshot.find(&resource, "", "queuing").unwrap();
+        object.header.uid.to_string()
     };
     assert_eq!(response.code, 403);
-    assert_eq!(
-        response.header("x-kubernetes-pf-flowschema-uid"),
-        uid("flowschemas")
-    );
-    assert_eq!(
-        response.header("x-kubernetes-pf-prioritylevel-uid"),
-        uid("prioritylevelconfigurations")
-    );
+    for (header, resource) in [
+        ("x-kubernetes-pf-flowschema-uid", "flowschemas"),
+        (
+            "x-kubernetes-pf-prioritylevel-uid",
+            "prioritylevelconfigurations",
+        ),
+    ] {
+        assert_eq!(response.header(header), uid(resource));
+    }
 }
 
 #[tokio::test]
@@ -98,19 +74,16 @@ async fn full_priority_level_rejects_without_affecting_others() {
     let (client, server) = small_server().await;
     let held = seat(&server, "get").await;
     let path = format!("{PODS}/x");
-    let rejected = client.send(as_jane(&path)).await;
-    assert_eq!((rejected.code, rejected.header("retry-after")), (429, "1"));
-    assert_eq!(
-        rejected.message(),
-        "too many requests, please try again later"
-    );
+    let rejected = client.call(as_jane("GET", &path)).await;
+    rejected.assert_error(429, "too many requests, please try again later");
+    assert_eq!(rejected.header("retry-after"), "1");
     assert_ne!(rejected.header("x-kubernetes-pf-flowschema-uid"), "");
     // `system:masters` and health checks are exempt, and the other level has its own seat.
     assert_eq!(client.get(&path, "*/*").await.code, 404);
     assert_eq!(client.get("/readyz", "*/*").await.code, 200);
-    assert_eq!(client.send(as_jane(PODS)).await.code, 403);
+    assert_eq!(client.call(as_jane("GET", PODS)).await.code, 403);
     drop(held);
-    assert_eq!(client.send(as_jane(&path)).await.code, 403);
+    assert_eq!(client.call(as_jane("GET", &path)).await.code, 403);
     let metrics = client.get("/metrics", "*/*").await;
     let metrics = String::from_utf8_lossy(&metrics.body).into_owned();
     for line in [
@@ -129,13 +102,10 @@ async fn full_priority_level_rejects_without_affecting_others() {
 async fn queued_request_waits_for_a_seat() {
     let (client, server) = small_server().await;
     let held = seat(&server, "list").await;
-    let mut waiting = Box::pin(client.send(as_jane(PODS)));
+    let mut waiting = Box::pin(client.call(as_jane("GET", PODS)));
     assert!(waiting.as_mut().now_or_never().is_none());
-    assert_eq!(
-        client.send(as_jane(PODS)).await.code,
-        429,
-        "the queue is full"
-    );
+    let rejected = client.call(as_jane("GET", PODS)).await;
+    assert_eq!(rejected.code, 429, "the queue is full");
     drop(held);
     assert_eq!(waiting.await.code, 403);
 }
@@ -146,7 +116,9 @@ async fn established_watches_hold_no_seat() {
     let watch = as_admin("GET", &format!("{PODS}?watch=1"));
     let watch = client.response(watch.body(Body::empty()).unwrap()).await;
     assert_eq!(watch.status(), StatusCode::OK);
-    let rejected = client.send(as_jane(&format!("{PODS}?watch=1"))).await;
+    let rejected = client
+        .call(as_jane("GET", &format!("{PODS}?watch=1")))
+        .await;
     assert_eq!(rejected.code, 403);
     drop(seat(&server, "list").await);
 }

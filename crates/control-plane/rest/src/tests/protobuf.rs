@@ -24,10 +24,7 @@ impl Client {
     async fn post(&self, path: &str, object: &Value) -> TestResponse {
         let request = as_admin("POST", path)
             .header("content-type", PROTOBUF)
-            .header(
-                "accept",
-                "application/vnd.kubernetes.protobuf,application/json",
-            );
+            .header("accept", format!("{PROTOBUF},{JSON}"));
         let body = protobuf::encode(object).unwrap();
         self.send(request.body(body.into()).unwrap()).await
     }
@@ -62,17 +59,14 @@ async fn object_lifecycle_in_protobuf() {
     assert_eq!(dry_run.code, 200, "{dry_run:?}");
     let mut request = as_admin("DELETE", &path).header("accept", PROTOBUF);
     request = request.header("content-type", PROTOBUF);
-    let gone = client.send(request.body(Body::empty()).unwrap()).await;
-    assert_eq!(
-        (gone.code, &gone.protobuf()["status"]),
-        (200, &json!("Success"))
-    );
+    let gone = client.call(request).await;
+    assert_eq!(gone.code, 200);
+    assert_eq!(gone.protobuf()["status"], "Success");
     let failed = client.get(&path, PROTOBUF).await;
     let status = failed.protobuf();
-    assert_eq!(
-        (failed.code, &status["message"], &status["details"]["name"]),
-        (404, &json!("configmaps \"a\" not found"), &json!("a"))
-    );
+    assert_eq!(failed.code, 404);
+    assert_eq!(status["message"], "configmaps \"a\" not found");
+    assert_eq!(status["details"]["name"], "a");
 }
 
 #[tokio::test]
@@ -96,39 +90,22 @@ async fn lists_and_metadata_in_protobuf() {
     }
     let list = client.get_json(CONFIG_MAPS).await;
     assert_eq!(client.get(CONFIG_MAPS, PROTOBUF).await.protobuf(), list);
-    let page = client
-        .get(&format!("{CONFIG_MAPS}?limit=1"), PROTOBUF)
-        .await
-        .protobuf();
+    let path = format!("{CONFIG_MAPS}?limit=1");
+    let page = client.get(&path, PROTOBUF).await.protobuf();
     assert_eq!(page["metadata"]["remainingItemCount"], 1);
     assert!(page["metadata"]["continue"].is_string());
-    let meta_accept = "application/vnd.kubernetes.protobuf;g=meta.k8s.io;v=v1";
-    let partial = client
-        .get(
-            CONFIG_MAPS,
-            &format!("{meta_accept};as=PartialObjectMetadataList"),
-        )
-        .await;
-    let partial = partial.protobuf();
+    let accept = format!("{PROTOBUF};g=meta.k8s.io;v=v1;as=PartialObjectMetadata");
+    let partial = client.get(CONFIG_MAPS, &format!("{accept}List")).await;
+    let (partial, items) = (partial.protobuf(), &list["items"]);
     assert_eq!(partial["kind"], "PartialObjectMetadataList");
-    assert_eq!(
-        partial["items"][1]["metadata"],
-        list["items"][1]["metadata"]
-    );
-    let partial = client
-        .get(
-            &format!("{CONFIG_MAPS}/a"),
-            &format!("{meta_accept};as=PartialObjectMetadata"),
-        )
-        .await;
-    assert_eq!(partial.protobuf()["metadata"], list["items"][0]["metadata"]);
+    assert_eq!(partial["items"][1]["metadata"], items[1]["metadata"]);
+    let partial = client.get(&format!("{CONFIG_MAPS}/a"), &accept).await;
+    assert_eq!(partial.protobuf()["metadata"], items[0]["metadata"]);
     // Tables do not exist in protobuf, so the next clause is used.
     let table = "as=Table;v=v1;g=meta.k8s.io";
     let accept = format!("{PROTOBUF};{table},application/json;{table}");
-    assert_eq!(
-        client.get(CONFIG_MAPS, &accept).await.json()["kind"],
-        "Table"
-    );
+    let fallback = client.get(CONFIG_MAPS, &accept).await;
+    assert_eq!(fallback.json()["kind"], "Table");
     let rejected = client
         .get(CONFIG_MAPS, &format!("{PROTOBUF};{table}"))
         .await;
@@ -153,12 +130,7 @@ async fn long_lists_are_measured_streamed_and_compressed() {
     let request = as_admin("GET", CONFIG_MAPS)
         .header("accept", PROTOBUF)
         .header("accept-encoding", "gzip");
-    let compressed = client.send(request.body(Body::empty()).unwrap()).await;
-    assert_eq!(compressed.header("content-encoding"), "gzip");
-    let mut decompressed = Vec::new();
-    let mut decoder = flate2::read::GzDecoder::new(&*compressed.body);
-    std::io::Read::read_to_end(&mut decoder, &mut decompressed).unwrap();
-    assert_eq!(decompressed, plain.body);
+    assert_eq!(client.call(request).await.gunzip(), plain.body);
 }
 
 /// Removes the complete frames from the front of the buffer, and returns them.
@@ -177,10 +149,7 @@ fn frames(bytes: &mut Vec<u8>) -> Vec<Bytes> {
 
 /// Checks the event type of a frame, and decodes its object.
 fn object_of(frame: &Bytes, kind: &str) -> Value {
-    let start = frame
-        .windows(4)
-        .position(|bytes| bytes == b"k8s\0")
-        .unwrap();
+    let start = frame.windows(4).position(|it| it == b"k8s\0").unwrap();
     let head = protobuf::event(kind, &frame[start..]);
     assert_eq!(head, frame[..], "{kind}");
     protobuf::decode(&frame[start..], ("", "")).unwrap()
@@ -203,17 +172,15 @@ async fn watch_frames_are_length_prefixed() {
         bytes.extend_from_slice(&chunks.next().await.unwrap().unwrap());
         seen.extend(frames(&mut bytes));
     }
-    let stored = client.get(&format!("{PODS}/a"), "application/json").await;
+    let stored = client.get(&format!("{PODS}/a"), JSON).await;
     assert_eq!(object_of(&seen[0], "ADDED"), stored.json());
     let bookmark = object_of(&seen[1], "BOOKMARK");
-    assert_eq!(
-        bookmark["metadata"]["annotations"]["k8s.io/initial-events-end"],
-        "true"
-    );
+    let annotations = &bookmark["metadata"]["annotations"];
+    assert_eq!(annotations["k8s.io/initial-events-end"], "true");
 
     let path = format!("{PODS}?watch=1");
     let request = as_admin("GET", &path).header("accept", "application/yaml");
-    let rejected = client.send(request.body(Body::empty()).unwrap()).await;
+    let rejected = client.call(request).await;
     assert_eq!(rejected.code, 406);
     assert!(String::from_utf8_lossy(&rejected.body).contains("protobuf;stream=watch"));
 }
@@ -236,32 +203,24 @@ async fn malformed_protobuf_is_rejected() {
             "ConfigMap in version \"v1\" cannot be handled as a ConfigMap: unexpected EOF",
         ),
     ] {
-        let rejected = client
-            .write("POST", CONFIG_MAPS, PROTOBUF, body.to_vec())
-            .await;
-        assert_eq!((rejected.code, &*rejected.message()), (400, message));
+        let rejected = client.write("POST", CONFIG_MAPS, PROTOBUF, body).await;
+        rejected.assert_error(400, message);
     }
     let rejected = client.post(CONFIG_MAPS, &testing::pod("a")).await;
     assert_eq!(rejected.code, 400);
     let message = rejected.protobuf()["message"].to_string();
-    assert!(
-        message.contains("cannot be handled as a ConfigMap"),
-        "{message}"
-    );
+    let expected = "cannot be handled as a ConfigMap";
+    assert!(message.contains(expected), "{message}");
     let rejected = client
         .write("PATCH", &format!("{CONFIG_MAPS}/a"), PROTOBUF, "")
         .await;
     assert_eq!(rejected.code, 415);
     // Errors use the accepted format, whichever step they come from.
     let request = Request::get(CONFIG_MAPS).header("accept", PROTOBUF);
-    let unauthorized = client.send(request.body(Body::empty()).unwrap()).await;
-    assert_eq!(
-        (unauthorized.code, &unauthorized.protobuf()["reason"]),
-        (401, &json!("Unauthorized"))
-    );
+    let unauthorized = client.call(request).await;
+    assert_eq!(unauthorized.code, 401);
+    assert_eq!(unauthorized.protobuf()["reason"], "Unauthorized");
     let rejected = client.get("/api/v1/foos", "application/yaml").await;
-    assert_eq!(
-        (rejected.code, rejected.header("content-type")),
-        (404, "application/yaml")
-    );
+    assert_eq!(rejected.code, 404);
+    assert_eq!(rejected.header("content-type"), "application/yaml");
 }

@@ -1,19 +1,14 @@
 //! exec, attach, port-forward and proxy without a node: authorization, errors, and that an error closes the connection.
 
-use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use http::Request;
-use kontiki_apiserver::testing::{ADMIN_TOKEN, PLAIN_TOKEN};
-use serde_json::json;
 
-use super::{Client, PODS, TestResponse};
+use super::*;
 
 impl Client {
     /// Sends a WebSocket upgrade request.
     async fn websocket(&self, token: &str, path: &str) -> TestResponse {
-        let request = Request::get(path)
-            .header("authorization", format!("Bearer {token}"))
+        let request = with_token(token, "GET", path)
             .header("connection", "Upgrade")
             .header("upgrade", "websocket")
             .header("sec-websocket-version", "13")
@@ -47,13 +42,7 @@ async fn exec_attach_and_port_forward_need_create_permission() {
     for name in ["exec", "attach", "portforward"] {
         let path = format!("{PODS}/a/{name}?command=x&stdout=1&ports=80");
         let rejected = client.websocket(PLAIN_TOKEN, &path).await;
-        assert_eq!(rejected.code, 403, "{name}");
-        let cannot = format!("cannot create resource \"pods/{name}\"");
-        assert!(
-            rejected.message().contains(&cannot),
-            "{}",
-            rejected.message()
-        );
+        rejected.assert_error_contains(403, &format!("cannot create resource \"pods/{name}\""));
         assert_eq!(rejected.header("connection"), "close");
     }
     client.grant(rules(&["get", "create"])).await;
@@ -69,7 +58,7 @@ async fn websocket_subprotocol_token_authenticates() {
         let token = URL_SAFE_NO_PAD.encode(token);
         let offered = format!("base64url.bearer.authorization.k8s.io.{token}, binary.k8s.io");
         let request = Request::get(PODS).header("sec-websocket-protocol", offered);
-        let response = client.send(request.body(Body::empty()).unwrap()).await;
+        let response = client.call(request).await;
         assert_eq!(response.code, code);
     }
 }
@@ -99,11 +88,7 @@ async fn rejected_stream_requests_close_the_connection() {
         ("a:80/proxy/", 400, "address not allowed"),
     ] {
         let rejected = client.get(&format!("{PODS}/{path}"), "*/*").await;
-        assert_eq!(
-            (rejected.code, rejected.message().as_str()),
-            (code, message),
-            "{path}"
-        );
+        rejected.assert_error(code, message);
         assert_eq!(rejected.header("connection"), "close", "{path}");
     }
     let no_streams = client
@@ -115,7 +100,7 @@ async fn rejected_stream_requests_close_the_connection() {
         "you must specify at least 1 of stdin, stdout, stderr\n"
     );
     let put = client
-        .write("PUT", &format!("{PODS}/a/exec"), "application/json", "{}")
+        .write("PUT", &format!("{PODS}/a/exec"), JSON, "{}")
         .await;
     assert_eq!(put.code, 405);
     for path in ["?watch=1", "/a/log", "/a/exec"] {
@@ -144,6 +129,6 @@ async fn proxy_to_a_service_without_endpoints_returns_503() {
         let rejected = client
             .get(&format!("{services}/{name}/proxy/x"), "*/*")
             .await;
-        assert_eq!((rejected.code, rejected.message().as_str()), (503, message));
+        rejected.assert_error(503, message);
     }
 }

@@ -49,15 +49,7 @@ struct Session<D> {
 
 impl<D: Dial> Session<D> {
     async fn run<R: AsyncRead + Unpin>(mut self, mut reader: Reader<R>) {
-        loop {
-            let event = match reader.next().await {
-                Ok(Some(event)) => event,
-                Ok(None) => return,
-                Err(error) => {
-                    tracing::debug!(%error, "failed to read from a SPDY client");
-                    return;
-                }
-            };
+        while let Some(event) = reader.next_or_log().await {
             if self.handle_event(event).await.is_err() {
                 return;
             }
@@ -66,9 +58,7 @@ impl<D: Dial> Session<D> {
 
     async fn handle_event(&mut self, event: Event) -> Result<(), Disconnected> {
         match event {
-            Event::Open {
-                stream, headers, ..
-            } => self.handle_open(stream, &headers).await?,
+            Event::Open { stream, headers } => self.handle_open(stream, &headers).await?,
             Event::Data {
                 stream,
                 data,
@@ -181,10 +171,7 @@ impl Connection {
         tunnel: Tunnel,
         mut from_client: mpsc::Receiver<Frame>,
     ) -> Result<(), Disconnected> {
-        let Tunnel {
-            to_node,
-            mut from_node,
-        } = tunnel;
+        let (to_node, mut from_node) = (tunnel.to_node, tunnel.from_node);
         let inbound = async {
             while let Some(frame) = from_client.recv().await {
                 // If this fails, `outbound` notices that the pod has closed the connection.

@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kontiki_apiserver::{Frame, Tunnel};
+use kontiki_apiserver::Frame;
 use kontiki_base::limits::TUNNEL_CHUNKS;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -33,13 +33,8 @@ pub async fn run<D: Dial>(
         queues.push(queue);
         // There are fewer ports than half the channels.
         let data = 2 * idx as u8;
-        connections.push(connection(
-            pod.clone(),
-            *port,
-            data,
-            message_tx.clone(),
-            from_client,
-        ));
+        let messages = message_tx.clone();
+        connections.push(connection(pod.clone(), *port, data, messages, from_client));
     }
     drop(message_tx);
     let incoming = ChannelReader::new(Reader::new(read, buffered), is_base64);
@@ -110,11 +105,8 @@ async fn connection(
             return;
         }
     }
-    let Tunnel {
-        to_node,
-        mut from_node,
-    } = match pod.dial(port).await {
-        Ok(tunnel) => tunnel,
+    let (to_node, mut from_node) = match pod.dial(port).await {
+        Ok(tunnel) => (tunnel.to_node, tunnel.from_node),
         Err(status) => {
             let _ = message_tx.send((error, status.message.into())).await;
             return;

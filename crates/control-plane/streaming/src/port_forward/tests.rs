@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
 use super::*;
-use crate::spdy::{self, Event, testing};
+use crate::spdy::{self, testing};
 
 const CLOSED_PORT: u16 = 81;
 
@@ -53,34 +53,15 @@ async fn spdy_connections_succeed_and_fail_independently() {
     let (read, mut write) = tokio::io::split(client);
     write.write_all(&sent).await.unwrap();
     let mut reader = spdy::Reader::new(read, b"");
-    let (mut out, mut error) = (Vec::new(), Vec::new());
-    let (mut ended, mut rejected) = (Vec::new(), Vec::new());
-    while ended.len() < 4 || rejected.len() < 2 {
-        match reader.next().await.unwrap().unwrap() {
-            Event::Data {
-                stream,
-                data,
-                is_last,
-            } => {
-                match stream {
-                    3 => out.extend_from_slice(&data),
-                    7 => error.extend_from_slice(&data),
-                    _ => assert!(data.is_empty()),
-                }
-                if is_last {
-                    ended.push(stream);
-                }
-            }
-            Event::Reset(stream) => rejected.push(stream),
-            _ => {}
-        }
+    let mut received = testing::Received::default();
+    while received.ended.len() < 4 || received.reset.len() < 2 {
+        received.record(reader.next().await.unwrap().unwrap());
     }
-    assert_eq!(
-        (&out[..], &error[..]),
-        (&b"hello"[..], &b"connection refused"[..])
-    );
-    ended.sort_unstable();
-    assert_eq!((ended, rejected), (vec![1, 3, 5, 7], vec![9, 11]));
+    let expected = [(3, "hello".into()), (7, "connection refused".into())];
+    assert_eq!(received.data, expected.into());
+    received.ended.sort_unstable();
+    assert_eq!(received.ended, [1, 3, 5, 7]);
+    assert_eq!(received.reset, [9, 11]);
     drop((reader, write));
     running.await.unwrap();
 }
@@ -114,4 +95,3 @@ async fn websocket_channels_start_with_their_port_number() {
     drop((read, write));
     running.await.unwrap();
 }
-

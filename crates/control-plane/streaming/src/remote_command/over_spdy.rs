@@ -77,19 +77,9 @@ async fn from_client<R: AsyncRead + Unpin>(
     let mut resizes = ResizeDecoder::default();
     let is_stream =
         |channel_id: u8, stream: StreamId| opened.borrow()[usize::from(channel_id)] == stream;
-    loop {
-        let event = match reader.next().await {
-            Ok(Some(event)) => event,
-            Ok(None) => return,
-            Err(error) => {
-                tracing::debug!(%error, "failed to read from a SPDY client");
-                return;
-            }
-        };
+    while let Some(event) = reader.next_or_log().await {
         match event {
-            Event::Open {
-                stream, headers, ..
-            } => {
+            Event::Open { stream, headers } => {
                 let channel_id = channel_of(&headers).map(usize::from).filter(|channel_id| {
                     expected(dialect)[*channel_id] && opened.borrow()[*channel_id] == 0
                 });

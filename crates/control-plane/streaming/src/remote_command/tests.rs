@@ -105,10 +105,8 @@ async fn base64_protocol_uses_digit_channels_and_plain_text_errors() {
     let sent = [masked(0x81, b"0aGVsbG8="), masked(0x88, &[3, 0xE8])].concat();
     let received = websocket(dialect, &sent).await;
     assert_eq!(received[..3], [0x81, 1, b'1']);
-    assert_eq!(
-        encode_exit_status(dialect, STATUS.into()).unwrap(),
-        "it failed"
-    );
+    let failure = encode_exit_status(dialect, STATUS.into());
+    assert_eq!(failure.unwrap(), "it failed");
     let success = Bytes::from_static(br#"{"status":"Success"}"#);
     assert_eq!(encode_exit_status(dialect, success), None);
 }
@@ -136,31 +134,17 @@ async fn spdy_streams_are_closed_and_unknown_types_are_reset() {
     let (read, mut write) = tokio::io::split(client);
     write.write_all(&sent).await.unwrap();
     let mut reader = spdy::Reader::new(read, b"");
-    let (mut out, mut error) = (Vec::new(), Vec::new());
-    let (mut ended, mut rejected) = (Vec::new(), Vec::new());
+    let mut received = testing::Received::default();
     while let Some(event) = reader.next().await.unwrap() {
-        match event {
-            Event::Data {
-                stream,
-                data,
-                is_last,
-            } => {
-                match stream {
-                    5 => out.extend_from_slice(&data),
-                    1 => error.extend_from_slice(&data),
-                    _ => {}
-                }
-                if is_last {
-                    ended.push(stream);
-                }
-            }
-            Event::Reset(stream) => rejected.push(stream),
-            Event::GoAway => write.shutdown().await.unwrap(),
-            _ => {}
+        if event == Event::GoAway {
+            write.shutdown().await.unwrap();
         }
+        received.record(event);
     }
     running.await.unwrap();
-    assert_eq!((&out[..], &error[..]), (&b"hello"[..], STATUS.as_bytes()));
-    ended.sort_unstable();
-    assert_eq!((ended, rejected), (vec![1, 3, 5, 9], vec![7]));
+    assert_eq!(received.data[&5], b"hello");
+    assert_eq!(received.data[&1], STATUS.as_bytes());
+    received.ended.sort_unstable();
+    assert_eq!(received.ended, [1, 3, 5, 9]);
+    assert_eq!(received.reset, [7]);
 }

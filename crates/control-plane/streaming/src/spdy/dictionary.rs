@@ -40,10 +40,7 @@ mod tests {
             high = (high + low) % 65_521;
         }
         assert_eq!(DICTIONARY.len(), 1423);
-        assert_eq!(
-            (high << 16) | low,
-            0xE3C6_A7C2,
-            "the Adler-32 checksum that zlib uses as the dictionary ID"
-        );
+        // zlib uses this Adler-32 checksum as the dictionary ID.
+        assert_eq!((high << 16) | low, 0xE3C6_A7C2);
     }
 }

@@ -3,7 +3,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 
-use super::frame::{self, FLAG_FIN, FrameHeader, HEADER_BYTES, kind};
+use super::frame::{self, FrameHeader, FrameType, HEADER_BYTES, kind};
 use super::headers::{Decoder, Headers};
 use super::{Error, StreamId};
 
@@ -15,12 +15,7 @@ const SYN_STREAM_BYTES: usize = 10;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Event {
     /// The client opens a stream.
-    Open {
-        stream: StreamId,
-        headers: Headers,
-        /// FIN: the client will not send any data on this stream.
-        is_fin: bool,
-    },
+    Open { stream: StreamId, headers: Headers },
     Data {
         stream: StreamId,
         /// May be empty.
@@ -71,16 +66,20 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
+    /// Like `next`, but logs an error and treats it as the end of the connection.
+    pub async fn next_or_log(&mut self) -> Option<Event> {
+        let log = |error: &Error| tracing::debug!(%error, "failed to read from a SPDY client");
+        self.next().await.inspect_err(log).ok()?
+    }
+
     fn parse_buffered(&mut self) -> Result<Option<Event>, Error> {
         loop {
             if let Some((stream, remaining, is_last)) = self.data {
                 if remaining > 0 && self.buffer.is_empty() {
                     return Ok(None);
                 }
-                let data = self
-                    .buffer
-                    .split_to(remaining.min(self.buffer.len()))
-                    .freeze();
+                let n_available = remaining.min(self.buffer.len());
+                let data = self.buffer.split_to(n_available).freeze();
                 let remaining = remaining - data.len();
                 self.data = (remaining > 0).then_some((stream, remaining, is_last));
                 return Ok(Some(Event::Data {
@@ -92,26 +91,19 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             let Some(header) = self.buffer.first_chunk::<HEADER_BYTES>() else {
                 return Ok(None);
             };
-            match FrameHeader::parse(*header)? {
-                FrameHeader::Data {
-                    stream,
-                    is_last,
-                    length,
-                } => {
+            let header = FrameHeader::parse(*header)?;
+            match header.frame_type {
+                FrameType::Data(stream) => {
                     self.buffer.advance(HEADER_BYTES);
-                    self.data = Some((stream, length, is_last));
+                    self.data = Some((stream, header.length, header.is_fin));
                 }
-                FrameHeader::Control {
-                    kind,
-                    flags,
-                    length,
-                } => {
-                    if self.buffer.len() < HEADER_BYTES + length {
+                FrameType::Control(kind) => {
+                    if self.buffer.len() < HEADER_BYTES + header.length {
                         return Ok(None);
                     }
                     self.buffer.advance(HEADER_BYTES);
-                    let body = self.buffer.split_to(length);
-                    if let Some(event) = self.control(kind, flags, &body)? {
+                    let body = self.buffer.split_to(header.length);
+                    if let Some(event) = self.control(kind, header.is_fin, &body)? {
                         return Ok(Some(event));
                     }
                 }
@@ -119,7 +111,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    fn control(&mut self, kind: u16, flags: u8, body: &[u8]) -> Result<Option<Event>, Error> {
+    fn control(&mut self, kind: u16, is_fin: bool, body: &[u8]) -> Result<Option<Event>, Error> {
         Ok(Some(match kind {
             kind::SYN_STREAM => {
                 let stream = frame::stream(body)?;
@@ -131,17 +123,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                     return Err(Error::Protocol("stream IDs must be odd and increasing"));
                 }
                 self.last_stream = stream;
-                Event::Open {
-                    stream,
-                    headers,
-                    is_fin: flags & FLAG_FIN != 0,
-                }
+                Event::Open { stream, headers }
             }
             // Decode their headers anyway: all headers share one compressed stream.
             kind::SYN_REPLY | kind::HEADERS => {
                 let stream = frame::stream(body)?;
                 self.decoder.decode(body.get(4..).unwrap_or_default())?;
-                if flags & FLAG_FIN == 0 {
+                if !is_fin {
                     return Ok(None);
                 }
                 Event::Data {
@@ -161,18 +149,9 @@ impl<R: AsyncRead + Unpin> Reader<R> {
 
 #[cfg(test)]
 mod tests {
+    use super::super::frame::control;
     use super::super::testing::{Encoder, data};
     use super::*;
-
-    fn control(kind: u16, flags: u8, body: &[u8]) -> Vec<u8> {
-        let length = body.len();
-        let header = FrameHeader::Control {
-            kind,
-            flags,
-            length,
-        };
-        [&header.encode(), body].concat()
-    }
 
     fn open(encoder: &mut Encoder, stream: u32, streamtype: &str) -> Vec<u8> {
         encoder.open(stream, &[("Streamtype", streamtype)])
@@ -203,9 +182,9 @@ mod tests {
                         events.push("fin".into());
                     }
                 }
-                Event::Open {
-                    stream, headers, ..
-                } => events.push(format!("open {stream} {}={}", headers[0].0, headers[0].1)),
+                Event::Open { stream, headers } => {
+                    events.push(format!("open {stream} {}={}", headers[0].0, headers[0].1))
+                }
                 Event::Reset(stream) => events.push(format!("reset {stream}")),
                 Event::Ping(id) => events.push(format!("ping {id}")),
                 Event::GoAway => events.push("goaway".into()),
@@ -217,18 +196,18 @@ mod tests {
     #[tokio::test]
     async fn frames_are_parsed_across_read_boundaries() {
         let mut encoder = Encoder::default();
-        let window = control(9, 0, &[0, 0, 0, 1, 0, 0, 0, 9]);
-        let settings = control(4, 0, &[0; 12]);
+        let window = control(9, &[0, 0, 0, 1, 0, 0, 0, 9]);
+        let settings = control(4, &[0; 12]);
         let all = [
             settings,
             open(&mut encoder, 1, "error"),
             open(&mut encoder, 3, "stdin"),
             data(3, b"hello", false),
             window,
-            control(kind::PING, 0, &[0, 0, 0, 5]),
+            control(kind::PING, &[0, 0, 0, 5]),
             data(3, b"!", true),
-            control(kind::RST_STREAM, 0, &[0, 0, 0, 1, 0, 0, 0, 5]),
-            control(kind::GOAWAY, 0, &[0; 8]),
+            control(kind::RST_STREAM, &[0, 0, 0, 1, 0, 0, 0, 5]),
+            control(kind::GOAWAY, &[0; 8]),
         ]
         .concat();
         for step in [1, 2, 3, 5, 7, 64, 4096] {
@@ -250,37 +229,29 @@ mod tests {
     async fn malformed_frames_are_protocol_errors() {
         let open_two = |first: u32, second: u32| {
             let mut encoder = Encoder::default();
-            [
-                open(&mut encoder, first, "a"),
-                open(&mut encoder, second, "b"),
-            ]
-            .concat()
+            [first, second]
+                .map(|stream| open(&mut encoder, stream, "a"))
+                .concat()
         };
         for (reason, bytes) in [
             ("an even stream", open_two(1, 2)),
             ("a stream twice", open_two(3, 3)),
             ("backwards", open_two(3, 1)),
-            ("a short SYN_STREAM", control(kind::SYN_STREAM, 0, &[0; 9])),
-            ("a short PING", control(kind::PING, 0, &[0; 3])),
+            ("a short SYN_STREAM", control(kind::SYN_STREAM, &[0; 9])),
+            ("a short PING", control(kind::PING, &[0; 3])),
             (
                 "HTTP",
                 b"GET / HTTP/1.1\r\n\xFF".map(|byte| byte | 0x80).to_vec(),
             ),
         ] {
-            assert!(
-                matches!(read(&bytes, 4096).await, Err(Error::Protocol(_))),
-                "{reason}"
-            );
+            let result = read(&bytes, 4096).await;
+            assert!(matches!(result, Err(Error::Protocol(_))), "{reason}");
         }
     }
 
     #[tokio::test]
     async fn large_frames_are_streamed_in_bounded_chunks() {
-        let header = FrameHeader::Data {
-            stream: 1,
-            is_last: false,
-            length: (1 << 24) - 1,
-        };
+        let header = FrameHeader::new(FrameType::Data(1), false, (1 << 24) - 1);
         let bytes = [&header.encode()[..], &vec![7; 8 * READ_BYTES]].concat();
         let mut reader = Reader::new(&bytes[..], b"");
         while let Some(Event::Data { data, is_last, .. }) = reader.next().await.unwrap() {

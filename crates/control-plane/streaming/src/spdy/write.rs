@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::StreamId;
-use super::frame::{FLAG_FIN, FrameHeader, kind};
+use super::frame::{FrameHeader, FrameType, control, kind};
 use super::headers::Encoder;
 use crate::LINGER;
 
@@ -111,7 +111,7 @@ impl Queue {
             tokio::select! {
                 biased;
                 Some(id) = self.pongs.recv() => {
-                    control(&mut frame, kind::PING, 0, &[&id.to_be_bytes()]);
+                    frame = control(kind::PING, &id.to_be_bytes());
                 }
                 message = self.messages.recv() => match message {
                     Some(message) => data = encode_message(&mut frame, &mut encoder, message),
@@ -130,41 +130,26 @@ fn encode_message(frame: &mut Vec<u8>, encoder: &mut Encoder, message: Message) 
     match message {
         Message::Reply(stream) => {
             let block = encoder.encode(&[]);
-            control(frame, kind::SYN_REPLY, 0, &[&stream.to_be_bytes(), &block]);
+            *frame = control(
+                kind::SYN_REPLY,
+                &[&stream.to_be_bytes()[..], &block].concat(),
+            );
         }
         Message::Data(stream, data, is_last) => {
-            let header = FrameHeader::Data {
-                stream,
-                is_last,
-                length: data.len(),
-            };
+            let header = FrameHeader::new(FrameType::Data(stream), is_last, data.len());
             frame.extend_from_slice(&header.encode());
             return data;
         }
         Message::Reset(stream, reason) => {
             let body = [stream.to_be_bytes(), reason.to_be_bytes()].concat();
-            control(frame, kind::RST_STREAM, 0, &[&body]);
+            *frame = control(kind::RST_STREAM, &body);
         }
         Message::GoAway(last_stream) => {
             let body = [last_stream.to_be_bytes(), [0; 4]].concat();
-            control(frame, kind::GOAWAY, 0, &[&body]);
+            *frame = control(kind::GOAWAY, &body);
         }
     }
     Bytes::new()
-}
-
-fn control(frame: &mut Vec<u8>, kind: u16, flags: u8, parts: &[&[u8]]) {
-    debug_assert!(flags & !FLAG_FIN == 0);
-    let length = parts.iter().map(|part| part.len()).sum();
-    let header = FrameHeader::Control {
-        kind,
-        flags,
-        length,
-    };
-    frame.extend_from_slice(&header.encode());
-    for part in parts {
-        frame.extend_from_slice(part);
-    }
 }
 
 #[cfg(test)]

@@ -134,10 +134,8 @@ mod tests {
         for step in 1..20 {
             let mut channels = ChannelDecoder::new(false);
             let binary = [&[0], &text[..]].concat();
-            assert_eq!(
-                joined(decode_in_chunks(&mut channels, &binary, step)),
-                (0, text.to_vec())
-            );
+            let events = decode_in_chunks(&mut channels, &binary, step);
+            assert_eq!(joined(events), (0, text.to_vec()), "{step}");
             let mut channels = ChannelDecoder::new(true);
             let events = decode_in_chunks(&mut channels, base64.as_bytes(), step);
             assert_eq!(joined(events), (0, text.to_vec()), "{step}");
@@ -147,10 +145,8 @@ mod tests {
     #[test]
     fn close_messages_are_decoded_and_invalid_base64_is_rejected() {
         let mut channels = ChannelDecoder::new(false);
-        assert_eq!(
-            decode_in_chunks(&mut channels, &[255, 0], 2),
-            [ChannelEvent::Closed(0)]
-        );
+        let events = decode_in_chunks(&mut channels, &[255, 0], 2);
+        assert_eq!(events, [ChannelEvent::Closed(0)]);
         assert_eq!(decode_in_chunks(&mut channels, &[0], 1), []);
         let mut channels = ChannelDecoder::new(true);
         let invalid = Chunk {

@@ -318,11 +318,8 @@ mod tests {
             ("deflate", deflate.finish().unwrap()),
         ] {
             for step in [11, 4096] {
-                assert_eq!(
-                    rewritten(&compressed, encoding, step),
-                    expected,
-                    "{encoding}"
-                );
+                let actual = rewritten(&compressed, encoding, step);
+                assert_eq!(actual, expected, "{encoding}");
             }
         }
     }
@@ -342,8 +339,7 @@ mod tests {
             assert_eq!(rewritten(page.as_bytes(), "", 1), page);
         }
         let mut rewriter = Rewriter::new(links(), "").unwrap();
-        let tag_start = vec![b'<'; 1];
-        rewriter.push(&tag_start).unwrap();
+        rewriter.push(b"<").unwrap();
         for _ in 0..200 {
             rewriter.push(&[b'x'; 1024]).unwrap();
             assert!(rewriter.pending.len() <= MAX_TAG_BYTES + 1024);

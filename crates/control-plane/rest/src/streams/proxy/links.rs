@@ -94,27 +94,22 @@ mod tests {
     #[test]
     fn only_absolute_links_to_the_same_host_are_rewritten() {
         let prefix = links().prefix;
-        for (link, expected) in [
-            ("/", format!("{prefix}/")),
-            ("/a/b?c=/d#e", format!("{prefix}/a/b?c=/d#e")),
-            ("//cluster:6443/a", format!("//cluster:6443{prefix}/a")),
-            (
-                "https://cluster:6443/a",
-                format!("https://cluster:6443{prefix}/a"),
-            ),
-            ("https://elsewhere/a", "https://elsewhere/a".to_owned()),
-            ("//elsewhere/a", "//elsewhere/a".to_owned()),
-            ("a/b", "a/b".to_owned()),
-            ("../a", "../a".to_owned()),
-            ("#top", "#top".to_owned()),
-            ("", String::new()),
-            ("mailto:a@b", "mailto:a@b".to_owned()),
-            ("javascript:void(0)", "javascript:void(0)".to_owned()),
-            ("data:text/plain,/a", "data:text/plain,/a".to_owned()),
-        ] {
-            assert_eq!(links().rewrite(link), expected, "{link}");
+        for link in ["/", "/a/b?c=/d#e"] {
+            assert_eq!(links().rewrite(link), format!("{prefix}{link}"));
         }
-        let already = format!("{prefix}/a");
-        assert_eq!(links().rewrite(&already), already);
+        for origin in ["//cluster:6443", "https://cluster:6443"] {
+            let rewritten = links().rewrite(&format!("{origin}/a"));
+            assert_eq!(rewritten, format!("{origin}{prefix}/a"));
+        }
+        let relative = ["a/b", "../a", "#top", ""];
+        let other_schemes = ["mailto:a@b", "javascript:void(0)", "data:text/plain,/a"];
+        let absolute = [
+            "https://elsewhere/a",
+            "//elsewhere/a",
+            &format!("{prefix}/a"),
+        ];
+        for link in [&relative[..], &other_schemes, &absolute].concat() {
+            assert_eq!(links().rewrite(link), link);
+        }
     }
 }
