@@ -5,7 +5,8 @@ use k8s_openapi::api::core::v1::Volume;
 
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
 
-const IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by another pod";
+const IN_USE: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode \
+    already in-use by another pod";
 const DISK_CONFLICT: &str = "node(s) had no available disk";
 
 pub struct VolumeRestrictions;
