@@ -26,7 +26,14 @@ const ENGINE_OWNERS: &[(&str, &str)] = &[
 
 /// Files outside `store/` and `registry` that name create or update operations: they keep internal records, which are no API
 /// objects, or only read operations.
-const INTERNAL_WRITERS: &[&str] = &[];
+const INTERNAL_WRITERS: &[&str] = &[
+    "control-plane/apiserver/src/admission/resource_quota.rs",
+    "control-plane/apiserver/src/authn/revocation.rs",
+    "control-plane/apiserver/src/verbs/batch.rs",
+    "control-plane/apiserver/src/verbs/batch/staging.rs",
+    "control-plane/apiserver/src/verbs/list.rs",
+    "control-plane/server/src/setting.rs",
+];
 
 const MAX_FILE_LINES: usize = 600;
 

@@ -10,7 +10,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
@@ -33,7 +33,7 @@ pub type Http2 = http2::SendRequest<Full<Bytes>>;
 /// A client for one server address with one identity.
 #[derive(Clone)]
 pub struct RawClient {
-    access: Access,
+    access: ClientConfig,
     tls: Arc<rustls::ClientConfig>,
 }
 
@@ -47,7 +47,7 @@ pub struct Reply {
 
 impl RawClient {
     /// `access` may hold no credentials, which makes the client anonymous.
-    pub fn new(access: Access) -> Self {
+    pub fn new(access: ClientConfig) -> Self {
         let mut roots = rustls::RootCertStore::empty();
         for cert in CertificateDer::pem_slice_iter(access.ca_pem.as_bytes()) {
             roots.add(cert.unwrap()).unwrap();

@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_config::ServerConfig;
 use kontiki_pki::{API_CA_NAME, Authority, Subject};
 use kontiki_tests::{eventually, kontiki_binary};
@@ -216,7 +216,7 @@ fn client(
     subject: Option<&Subject>,
     token: Option<String>,
 ) -> RawClient {
-    RawClient::new(Access {
+    RawClient::new(ClientConfig {
         server: format!("https://{}", config.listen),
         ca_pem: authority.cert_pem().to_owned(),
         identity: subject.map(|subject| authority.issue(subject).unwrap()),

@@ -3,7 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_client::kubeconfig;
-use kontiki_pki::Pair;
+use kontiki_pki::CertKeyPair;
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
 use serde_json::{Value, json};
 
@@ -60,7 +60,7 @@ async fn approved_csr_yields_a_working_client_certificate() {
     );
 
     let access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
-    let identity = Pair {
+    let identity = CertKeyPair {
         cert_pem: String::from_utf8(pem).unwrap(),
         key_pem: KEY.to_owned(),
     };

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::{Client, Lines};
-use kontiki_pki::Pair;
+use kontiki_pki::CertKeyPair;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::forward_request::Content;
 use kontiki_proto::api::gateway_service_client::GatewayServiceClient;
@@ -113,7 +113,10 @@ async fn watchers_share_one_upstream_watch_and_survive_failover() {
 }
 
 /// Connects to a replica's gateway service with the given client certificate.
-async fn connect(access: &Access, identity: Option<&Pair>) -> GatewayServiceClient<Channel> {
+async fn connect(
+    access: &ClientConfig,
+    identity: Option<&CertKeyPair>,
+) -> GatewayServiceClient<Channel> {
     let mut tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(&access.ca_pem))
         .domain_name("kubernetes");
@@ -158,7 +161,7 @@ async fn forged_gateway_identity_is_rejected() {
     let access = kontiki_client::kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let admin = access.identity.clone().unwrap();
     let admin_der = kontiki_pki::first_der(&admin.cert_pem).unwrap();
-    let node = Pair::load(&cluster.layout.data("node-1").join("pki"), "node");
+    let node = CertKeyPair::load(&cluster.layout.data("node-1").join("pki"), "node");
     let node = node.unwrap().unwrap();
 
     // Administrators, nodes and anonymous clients cannot act as a gateway.
@@ -185,12 +188,12 @@ async fn forged_gateway_identity_is_rejected() {
     let rejected = forward(&mut client, forged).await;
     assert_eq!(rejected, Err(Code::Unauthenticated));
     // The gateway's own certificate grants no API permissions.
-    let as_user = Access {
+    let as_user = ClientConfig {
         identity: Some(own),
         ..gateway.access()
     };
     for server in [as_user.server.clone(), access.server.clone()] {
-        let client = Client::new(Access {
+        let client = Client::new(ClientConfig {
             server,
             ..as_user.clone()
         });
@@ -211,7 +214,7 @@ async fn forged_gateway_identity_is_rejected() {
         .into_inner();
     let subject = |pem: &str| {
         let der = kontiki_pki::first_der(pem).unwrap();
-        kontiki_pki::Subject::of_client(&der).unwrap()
+        kontiki_pki::Subject::from_client_cert(&der).unwrap()
     };
     let (old, new) = (
         subject(&gateway.identity().cert_pem),

@@ -144,7 +144,7 @@ async fn invalid_credentials_are_rejected() {
     let cluster = LocalCluster::up(1, 0);
     let mut access = kubeconfig::read(&cluster.kubeconfig()).unwrap();
     let admin = access.identity.take().unwrap();
-    let list_pods = async |access: &config::Access| {
+    let list_pods = async |access: &config::ClientConfig| {
         let client = Client::new(access.clone()).unwrap();
         client.get("/api/v1/pods").await
     };

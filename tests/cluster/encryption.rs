@@ -294,7 +294,7 @@ async fn restored_snapshot_decrypts_secrets_only_with_its_keyring() {
     ]);
     assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());
 
-    let keyring = restored.join("pki").join(kontiki_server::KEYRING);
+    let keyring = restored.join("pki").join(kontiki_server::KEYRING_FILE);
     let aside = cluster.scratch().join("keyring-aside");
     std::fs::rename(&keyring, &aside).unwrap();
     let (listen, peer) = (free_address(), free_address());

@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use bytes::Bytes;
-use kontiki_client::https::{Answer, Client};
+use kontiki_client::https::{Client, Response};
 use kontiki_tests::{CONFIG_MAPS, LocalCluster, eventually};
 use nix::fcntl::{FallocateFlags, fallocate};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
@@ -58,7 +58,7 @@ impl Drop for SmallDisk {
     }
 }
 
-async fn create(client: &Client, name: &str) -> Option<Answer> {
+async fn create(client: &Client, name: &str) -> Option<Response> {
     let body = json!({ "apiVersion": "v1", "kind": "ConfigMap", "metadata": { "name": name } });
     let mut connection = client.connect().await.ok()?;
     let body = Bytes::from(body.to_string());

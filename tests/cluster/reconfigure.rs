@@ -1,6 +1,6 @@
 //! Helpers for tests of settings that `kontiki up` has no flags for.
 
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
 use kontiki_config::ServerConfig;
 use kontiki_tests::{LocalCluster, eventually, wait_for_readyz};
@@ -39,10 +39,10 @@ pub async fn metric(client: &Client, name: &str) -> u64 {
 
 /// The user of a bearer token at a replica or gateway, or `None` if the token is refused.
 pub async fn user_of(token: &str, client: &Client) -> Option<Value> {
-    let access = Access {
+    let access = ClientConfig {
         identity: None,
         token: Some(token.to_owned()),
-        ..client.access().clone()
+        ..client.config().clone()
     };
     let mut connection = Client::new(access).unwrap().connect().await.unwrap();
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});

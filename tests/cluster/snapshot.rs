@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt as _;
 
 use kontiki_pki::SERVER_FILES;
-use kontiki_server::KEYRING;
+use kontiki_server::KEYRING_FILE;
 use kontiki_tests::LocalCluster;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -21,7 +21,7 @@ async fn snapshot_restores_unless_it_is_corrupt() {
     let status: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert!(status["revision"].as_u64().unwrap() > 0, "{status}");
     let mut keys = SERVER_FILES.to_vec();
-    keys.push(KEYRING);
+    keys.push(KEYRING_FILE);
     keys.sort_unstable();
     assert_eq!(status["keys"], serde_json::json!(keys));
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();

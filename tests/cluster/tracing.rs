@@ -102,7 +102,7 @@ async fn create_by_rest(client: &Client, name: &str, context: &'static str) {
 }
 
 async fn create_by_grpc(client: &Client, name: &str, context: &'static str) {
-    let channel = kontiki_client::grpc::channel(client.access())
+    let channel = kontiki_client::grpc::channel(client.config())
         .await
         .unwrap();
     let pods = ObjectRef {

@@ -6,7 +6,7 @@ use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use kontiki_apiserver::testing::{self, ADMIN_TOKEN};
-use kontiki_rest::{GatewayOptions, router};
+use kontiki_rest::{RestOptions, router};
 use serde_json::json;
 use tower::ServiceExt as _;
 
@@ -34,7 +34,7 @@ impl Server {
             let mut pod = testing::pod("a");
             pod["metadata"]["finalizers"] = json!(["hostile.example/a"]);
             testing::create(&server, "pods", "default", pod).await;
-            router(server, GatewayOptions::default())
+            router(server, RestOptions::default())
         });
         Self { runtime, router }
     }

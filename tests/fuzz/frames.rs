@@ -11,10 +11,10 @@ use futures::{FutureExt as _, StreamExt as _, stream};
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use kontiki_apiserver::testing::{self, ADMIN_TOKEN, Memory};
+use kontiki_apiserver::testing::{self, ADMIN_TOKEN, MemoryStore};
 use kontiki_apiserver::{LogRequest, LogStream, NodeRequest, NodeTunnel, Options, Tunnel};
 use kontiki_base::status::Status;
-use kontiki_rest::{GatewayOptions, router};
+use kontiki_rest::{RestOptions, router};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::mpsc;
 
@@ -58,11 +58,11 @@ async fn gateway() -> Router {
         node_tunnel: Arc::new(SilentNode),
         ..Options::default()
     };
-    let server = testing::server_with_options(Memory::default(), options).await;
+    let server = testing::server_with_options(MemoryStore::default(), options).await;
     let mut pod = testing::pod("a");
     pod["spec"]["nodeName"] = "node".into();
     testing::create(&server, "pods", "default", pod).await;
-    router(server, GatewayOptions::default())
+    router(server, RestOptions::default())
 }
 
 /// A frame whose mask is zero.

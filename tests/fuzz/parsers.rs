@@ -44,7 +44,7 @@ fn quantities_round_trip() {
         ensure(written.len() <= MAX_QUANTITY_BYTES, || {
             format!("long: {written}")
         })?;
-        let doubled = quantity.plus(quantity).minus(quantity);
+        let doubled = quantity.saturating_add(quantity).saturating_sub(quantity);
         ensure(doubled.sign() * quantity.sign() >= 0, || {
             format!("{quantity} changes its sign")
         })
@@ -117,8 +117,8 @@ fn parsed_selectors_are_consistent() {
 #[test]
 fn cel_expressions_terminate_or_fail_with_a_bounded_error() {
     let environment = Environment::new()
-        .with("object", Type::Dyn)
-        .with("self", Type::Dyn);
+        .with_variable("object", Type::Dyn)
+        .with_variable("self", Type::Dyn);
     fuzz("expression", ROUNDS / 6, |input| {
         let source = text(input);
         match Program::compile(&source, &environment) {
@@ -140,8 +140,8 @@ fn cel_expressions_terminate_or_fail_with_a_bounded_error() {
 fn evaluate(program: &Program, object: &Value) {
     use kontiki_cel::{Budget, Value as Cel, Variables};
     let variables = Variables::new()
-        .with("object", Cel::json(object))
-        .with("self", Cel::json(object));
+        .with("object", Cel::from_json(object))
+        .with("self", Cel::from_json(object));
     let mut budget = Budget::default();
     let _ = program.evaluate(&variables, &mut budget);
 }

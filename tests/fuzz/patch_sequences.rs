@@ -108,12 +108,12 @@ fn patch_sequences_stay_within_the_limits() {
                 Err(status) if status.http_code() < 500 => return Ok(()),
                 Err(status) => return Err(status.message),
             };
-            let depth = Size::of(&object["spec"]).depth + 1;
+            let depth = Size::measure(&object["spec"]).depth + 1;
             deepest.set(deepest.get().max(depth));
             if !object.is_object() || depth > NESTING_DEPTH {
                 return Err(format!("the result is unreadable, or {depth} levels deep"));
             }
-            let bytes = Size::of(&object["spec"]).bytes;
+            let bytes = Size::measure(&object["spec"]).bytes;
             if bytes > OBJECT_BYTES {
                 return Err(format!("the result has {bytes} bytes"));
             }

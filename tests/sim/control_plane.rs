@@ -215,7 +215,7 @@ fn delete(snapshot: &Snapshot, nth: usize) -> Vec<Write> {
         revision: None,
         grace_seconds: None,
         propagation: kontiki_controllers::Propagation::Background,
-        releases: None,
+        removes_finalizer: None,
     });
     deleted.into_iter().collect()
 }

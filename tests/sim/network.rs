@@ -261,7 +261,7 @@ impl Transport for Network {
         exchange.map(Result::flatten).boxed()
     }
 
-    fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool> {
+    fn has_exited(&self, to: &Peer) -> BoxFuture<'static, bool> {
         let (process, to) = (self.0.clone(), to.id);
         async move {
             sleep(Duration::from_millis(process.world.below(8))).await;

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_consensus::disk::StateStorage;
-use kontiki_consensus::{Config, Consensus, PeerTls, Retention, Sealing, Timing};
+use kontiki_consensus::{Config, Consensus, EncryptionConfig, PeerTls, Retention, Timing};
 use kontiki_replication::Member;
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -106,9 +106,9 @@ fn config(id: Id) -> Config {
             snapshot_entries: 30,
             keep_entries: 10,
         },
-        sealing: Sealing {
+        encryption: EncryptionConfig {
             keyring: Default::default(),
-            resources: Resources::NONE,
+            resources: ResourceSet::NONE,
         },
     }
 }

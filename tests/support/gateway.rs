@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig;
 use kontiki_local::settings::loopback;
-use kontiki_pki::Pair;
+use kontiki_pki::CertKeyPair;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
@@ -84,7 +84,7 @@ impl Gateway {
     }
 
     /// The gateway's address with the administrator's credentials.
-    pub fn access(&self) -> Access {
+    pub fn access(&self) -> ClientConfig {
         kubeconfig::read(&self.kubeconfig()).unwrap()
     }
 
@@ -93,8 +93,8 @@ impl Gateway {
     }
 
     /// The gateway's own certificate and key.
-    pub fn identity(&self) -> Pair {
-        let pair = Pair::load(&self.dir.join("pki"), "gateway").unwrap();
+    pub fn identity(&self) -> CertKeyPair {
+        let pair = CertKeyPair::load(&self.dir.join("pki"), "gateway").unwrap();
         pair.unwrap()
     }
 }

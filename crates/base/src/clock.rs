@@ -53,8 +53,7 @@ pub struct ManualClock {
 }
 
 impl ManualClock {
-    #[deprecated = "at=>new later 355980004"]
-    pub fn at(unix_ms: u64) -> Arc<Self> {
+    pub fn new(unix_ms: u64) -> Arc<Self> {
         Arc::new(Self {
             unix_ms: AtomicU64::new(unix_ms),
         })

@@ -9,8 +9,7 @@ use crate::metrics::Metric;
 use crate::status::{Reason, Status};
 
 #[derive(Debug)]
-#[deprecated = "Places=>ConcurrencyLimiter later 355980001"]
-pub struct Places {
+pub struct ConcurrencyLimiter {
     /// Plural noun for error messages, such as "watches".
     noun: &'static str,
     limit: usize,
@@ -28,13 +27,12 @@ struct Usage {
 
 /// Counts against the limits until it is dropped.
 #[derive(Debug)]
-#[deprecated = "Place=>Permit later 355980002"]
-pub struct Place {
-    limiter: Arc<Places>,
+pub struct Permit {
+    limiter: Arc<ConcurrencyLimiter>,
     user: Option<String>,
 }
 
-impl Places {
+impl ConcurrencyLimiter {
     pub fn new(
         noun: &'static str,
         limit: usize,
@@ -51,8 +49,7 @@ impl Places {
     }
 
     /// Acquires a permit, or fails with `TooManyRequests`. Without a `user`, only the total limit applies.
-    #[deprecated = "take=>try_acquire later 355980003"]
-    pub fn take(self: &Arc<Self>, user: Option<&str>) -> Result<Place, Status> {
+    pub fn try_acquire(self: &Arc<Self>, user: Option<&str>) -> Result<Permit, Status> {
         let full = |scope: &str| {
             let noun = self.noun;
             let message = format!("too many {noun} are open {scope}, please try again later");
@@ -71,14 +68,14 @@ impl Places {
         }
         usage.count += 1;
         self.gauge.inc();
-        Ok(Place {
+        Ok(Permit {
             limiter: Arc::clone(self),
             user: user.map(str::to_owned),
         })
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         let mut usage = self.limiter.usage.lock();
         usage.count -= 1;
@@ -102,18 +99,18 @@ mod tests {
     #[test]
     fn enforces_total_and_per_user_limits_and_releases_permits() {
         let gauge = &METRICS.tunnels;
-        let limiter = Places::new("things", 3, 2, gauge);
-        let mut permits = vec![limiter.take(Some("ann")).unwrap()];
-        permits.push(limiter.take(Some("ann")).unwrap());
-        let error = limiter.take(Some("ann")).unwrap_err();
+        let limiter = ConcurrencyLimiter::new("things", 3, 2, gauge);
+        let mut permits = vec![limiter.try_acquire(Some("ann")).unwrap()];
+        permits.push(limiter.try_acquire(Some("ann")).unwrap());
+        let error = limiter.try_acquire(Some("ann")).unwrap_err();
         assert_eq!(error.reason, Reason::TooManyRequests);
         assert!(error.message.contains("things are open for this user"));
-        permits.push(limiter.take(Some("bob")).unwrap());
-        let error = limiter.take(None).unwrap_err();
+        permits.push(limiter.try_acquire(Some("bob")).unwrap());
+        let error = limiter.try_acquire(None).unwrap_err();
         assert!(error.message.contains("on this replica"));
         assert_eq!(gauge.get(), 3);
         permits.clear();
         assert_eq!(gauge.get(), 0);
-        assert!(limiter.take(Some("ann")).is_ok());
+        assert!(limiter.try_acquire(Some("ann")).is_ok());
     }
 }

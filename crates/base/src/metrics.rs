@@ -140,7 +140,7 @@ impl EncodeMetric for Histogram {
 /// Records the latency of an API request that is not long-running.
 pub fn observe_request(verb: &str, latency: Duration) {
     static BY_VERB: LazyLock<[Arc<Histogram>; VERBS.len()]> =
-        LazyLock::new(|| VERBS.map(|verb| FAMILIES.request_duration.with(&[verb])));
+        LazyLock::new(|| VERBS.map(|verb| FAMILIES.request_duration.with_labels(&[verb])));
     let verb_idx = VERBS.iter().position(|known| *known == verb);
     BY_VERB[verb_idx.unwrap_or(VERBS.len() - 1)].observe(latency);
 }
@@ -307,8 +307,11 @@ mod tests {
 
     #[test]
     fn label_values_are_escaped() {
-        FAMILIES.flow_dispatched.with(&["a", "b\"\n\\"]).add(2);
-        FAMILIES.flow_dispatched.with(&["c", "d"]).inc();
+        FAMILIES
+            .flow_dispatched
+            .with_labels(&["a", "b\"\n\\"])
+            .add(2);
+        FAMILIES.flow_dispatched.with_labels(&["c", "d"]).inc();
         let name = "apiserver_flowcontrol_dispatched_requests_total";
         assert_renders(&format!(
             r#"# TYPE {name} counter
@@ -320,7 +323,7 @@ mod tests {
 
     #[test]
     fn histogram_buckets_are_cumulative() {
-        let histogram = FAMILIES.flow_wait.with(&["a", "b", "true"]);
+        let histogram = FAMILIES.flow_wait.with_labels(&["a", "b", "true"]);
         for ms in [0, 3, 5, 6, 40_000] {
             histogram.observe(Duration::from_millis(ms));
         }

@@ -101,8 +101,7 @@ pub struct Details {
     pub continue_: String,
     /// The whole `Status` as a webhook or an aggregated API server sent it. It may contain any code, reason and details.
     #[serde(skip)]
-    #[deprecated = "given=>passthrough later 904"]
-    pub given: Option<Box<serde_json::Value>>,
+    pub passthrough: Option<Box<serde_json::Value>>,
     /// Warnings to send as `Warning` headers of the response.
     #[serde(skip)]
     pub warnings: Vec<String>,
@@ -189,12 +188,11 @@ impl Status {
     }
 
     fn passthrough(&self) -> Option<&serde_json::Value> {
-        self.details.as_ref()?.given.as_deref()
+        self.details.as_ref()?.passthrough.as_deref()
     }
 
     /// Whether this server itself failed with `reason`. Errors passed through from extensions may claim any reason.
-    #[deprecated = "is_own=>has_local_reason later 355980007"]
-    pub fn is_own(&self, reason: Reason) -> bool {
+    pub fn has_local_reason(&self, reason: Reason) -> bool {
         self.reason == reason && self.passthrough().is_none()
     }
 

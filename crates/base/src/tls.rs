@@ -9,10 +9,9 @@ use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 
 /// Accepts every certificate. Signatures are not checked either: whoever can choose the certificate can also sign.
 #[derive(Debug)]
-#[deprecated = "AnyCertificate=>AcceptAnyCertificate later 355980006"]
-pub struct AnyCertificate(pub Arc<CryptoProvider>);
+pub struct AcceptAnyCertificate(pub Arc<CryptoProvider>);
 
-impl ServerCertVerifier for AnyCertificate {
+impl ServerCertVerifier for AcceptAnyCertificate {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -48,10 +47,9 @@ impl ServerCertVerifier for AnyCertificate {
 }
 
 /// A client configuration that skips server verification and presents no client certificate.
-#[deprecated = "to_anyone=>insecure_client_config later 355980005"]
-pub fn to_anyone() -> Result<ClientConfig, Error> {
+pub fn insecure_client_config() -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
-    let verifier = Arc::new(AnyCertificate(Arc::clone(&provider)));
+    let verifier = Arc::new(AcceptAnyCertificate(Arc::clone(&provider)));
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()

@@ -37,8 +37,7 @@ pub fn enable(propagator: &'static dyn Propagator) {
 }
 
 /// The `traceparent` to send to other processes; `None` outside of a trace.
-#[deprecated = "header=>traceparent later 355980008"]
-pub fn header() -> Option<String> {
+pub fn traceparent() -> Option<String> {
     PROPAGATOR.get()?.current()
 }
 
@@ -48,12 +47,11 @@ pub fn span<F: Future>(
     describe: impl FnOnce() -> String,
     work: F,
 ) -> Instrumented<F> {
-    work.instrument(header().map_or_else(Span::none, |_| new_span(name, &describe())))
+    work.instrument(traceparent().map_or_else(Span::none, |_| new_span(name, &describe())))
 }
 
 /// Runs `work` in a child of a span in another process, if `traceparent` names a sampled one.
-#[deprecated = "follow=>remote_child_span later 355980009"]
-pub fn follow<F: Future>(
+pub fn remote_child_span<F: Future>(
     traceparent: Option<&str>,
     name: &'static str,
     describe: impl FnOnce() -> String,

@@ -196,15 +196,14 @@ fn timed_out(waited: Duration) -> Failure {
 
 fn not_serving(status: &Status) -> Failure {
     Failure::NotServing(match std::error::Error::source(status) {
-        Some(cause) => describe(cause),
+        Some(cause) => root_cause(cause),
         None if status.message().is_empty() => status.code().description().to_owned(),
         None => status.message().to_owned(),
     })
 }
 
 /// The root cause of an error. tonic's own text is only "transport error".
-#[deprecated = "describe=>root_cause later 355980012"]
-pub fn describe(error: &dyn std::error::Error) -> String {
+pub fn root_cause(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes
         .last()

@@ -12,5 +12,5 @@ mod picker;
 #[cfg(test)]
 mod tests;
 
-pub use connection::{Connection, Failure, NoReplica, describe};
+pub use connection::{Connection, Failure, NoReplica, root_cause};
 pub use picker::ReplicaPicker;

@@ -103,8 +103,7 @@ impl ReplicaPicker {
 
     /// Updates the members from a response that has no generation: a join response, or one from a replica that does not
     /// support `WatchReplicas`.
-    #[deprecated = "learn=>set_members later 355980013"]
-    pub fn learn(&self, endpoints: &[String]) {
+    pub fn set_members(&self, endpoints: &[String]) {
         if endpoints.is_empty() {
             return;
         }

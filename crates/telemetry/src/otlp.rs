@@ -178,9 +178,9 @@ mod tests {
 
     #[tokio::test]
     async fn spans_join_the_trace_of_a_sampled_traceparent_only() {
-        let header = || async { trace::header() };
+        let header = || async { trace::traceparent() };
         assert_eq!(
-            trace::follow(Some(PARENT), "off", String::new, header()).await,
+            trace::remote_child_span(Some(PARENT), "off", String::new, header()).await,
             None
         );
 
@@ -190,7 +190,8 @@ mod tests {
             trace::record_status_code(503);
             trace::span("inner", || "details".into(), header()).await
         };
-        let inner_header = trace::follow(Some(PARENT), "outer", String::new, request).await;
+        let inner_header =
+            trace::remote_child_span(Some(PARENT), "outer", String::new, request).await;
         let (inner, outer) = (spans.recv().await.unwrap(), spans.recv().await.unwrap());
         assert_eq!((&*inner.name, &*outer.name), ("inner", "outer"));
         assert!(
@@ -220,7 +221,7 @@ mod tests {
         );
         for ignored in ["", "00-0-0-01", &unsampled, &future_version] {
             assert_eq!(
-                trace::follow(Some(ignored), "x", String::new, header()).await,
+                trace::remote_child_span(Some(ignored), "x", String::new, header()).await,
                 None
             );
         }

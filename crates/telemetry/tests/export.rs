@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn record_span() {
     kontiki_telemetry::start("kontiki-server", "host-a", "info", std::io::stderr).unwrap();
     let work = async { tracing::info!("inside the span") };
-    trace::follow(Some(PARENT), "request", || "GET /secret".into(), work).await;
+    trace::remote_child_span(Some(PARENT), "request", || "GET /secret".into(), work).await;
     // The parent ends this process once the span has arrived.
     let _ = tokio::time::timeout(TIMEOUT, std::future::pending::<()>()).await;
 }

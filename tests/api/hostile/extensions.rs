@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_pki::{Authority, Pair, Subject};
+use kontiki_pki::{Authority, CertKeyPair, Subject};
 use kontiki_tests::eventually;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -51,7 +51,7 @@ impl Extension {
     /// Starts the server on loopback.
     async fn start(behavior: Behavior) -> Result<Self> {
         let authority = Authority::generate("extension")?;
-        let pair = authority.issue(&Subject::gateway(&["ext.default.svc".into()]))?;
+        let pair = authority.issue(&Subject::api_server(&["ext.default.svc".into()]))?;
         let tls = tls_config(&pair)?;
         let acceptor = TlsAcceptor::from(Arc::new(tls));
         let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -76,7 +76,7 @@ impl Extension {
 }
 
 /// A TLS server configuration that presents `pair`.
-pub fn tls_config(pair: &Pair) -> Result<rustls::ServerConfig> {
+pub fn tls_config(pair: &CertKeyPair) -> Result<rustls::ServerConfig> {
     let chain = CertificateDer::pem_slice_iter(pair.cert_pem.as_bytes());
     let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes())?;
     let builder = rustls::ServerConfig::builder().with_no_client_auth();

@@ -142,7 +142,7 @@ async fn brute_force(server: &TestServer) -> Result<()> {
 /// An agent must not send its token's secret to a server whose certificate is from another CA.
 async fn man_in_the_middle(server: &TestServer) -> Result<()> {
     let foreign = Authority::generate("kontiki")?;
-    let pair = foreign.issue(&Subject::gateway(&[]))?;
+    let pair = foreign.issue(&Subject::api_server(&[]))?;
     let mut tls = tls_config(&pair)?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let tls = TlsAcceptor::from(std::sync::Arc::new(tls));

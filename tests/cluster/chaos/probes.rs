@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::join_all;
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::{Client, Connection};
 use kontiki_client::kubeconfig;
 use kontiki_tests::{eventually, eventually_within};
@@ -130,7 +130,7 @@ impl Probes {
     }
 
     /// Starts the clients of one route, on a thread that may enter another network namespace.
-    fn add(&mut self, route: &str, access: Access, network: Option<File>) {
+    fn add(&mut self, route: &str, access: ClientConfig, network: Option<File>) {
         let mut register = |kind| -> Vec<SharedProgress> {
             let new = |_| Progress::new(format!("{kind} through the {route}"));
             let all: Vec<_> = (0..CLIENTS).map(new).collect();
@@ -219,7 +219,7 @@ impl Progress {
 }
 
 /// The credentials that are mounted in the pod, and its network namespace.
-async fn pod(testbed: &Testbed) -> Option<(Access, File)> {
+async fn pod(testbed: &Testbed) -> Option<(ClientConfig, File)> {
     let client = super::clients::random_client(&testbed.replicas.shared_clients);
     let pod = client.get("/api/v1/namespaces/probes/pods/client").await;
     let pod: Value = pod.ok()?.json().ok()?;
@@ -227,7 +227,7 @@ async fn pod(testbed: &Testbed) -> Option<(Access, File)> {
     let process = testbed.node.process_of(id.strip_prefix("docker://")?)?;
     let secrets = process.join("root/var/run/secrets/kubernetes.io/serviceaccount");
     let read = |name| std::fs::read_to_string(Path::new(&secrets).join(name)).ok();
-    let access = Access {
+    let access = ClientConfig {
         server: SERVICE.to_owned(),
         ca_pem: read("ca.crt")?,
         identity: None,

@@ -5,7 +5,7 @@ mod machines;
 mod revocation;
 mod tokens;
 
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig;
 use kontiki_tests::{CONFIG_MAPS, Gateway, LocalCluster, eventually};
@@ -28,11 +28,11 @@ async fn ca_rotation_keeps_clients_connected() {
     let status = || -> Value {
         serde_json::from_str(&cluster.run_ok(&["certificates", "status", "--json"])).unwrap()
     };
-    let is_served = async |access: &Access| {
+    let is_served = async |access: &ClientConfig| {
         let response = Client::new(access.clone()).unwrap().get(CONFIG_MAPS).await;
         response.is_ok_and(|response| response.code == 200)
     };
-    let at_gateway = |access: &Access| Access {
+    let at_gateway = |access: &ClientConfig| ClientConfig {
         server: gateway.access().server,
         ..access.clone()
     };
@@ -73,7 +73,7 @@ async fn ca_rotation_keeps_clients_connected() {
         assert!(is_served(access).await);
         assert!(is_served(&at_gateway(access)).await);
     }
-    let mixed = Access {
+    let mixed = ClientConfig {
         identity: before.identity.clone(),
         ..now
     };

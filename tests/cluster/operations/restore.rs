@@ -1,7 +1,7 @@
 //! Saving a snapshot under write load, and restoring a cluster from it.
 
 use bytes::Bytes;
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig;
 use kontiki_tests::{KillOnDrop, LocalCluster, eventually, free_address, wait_for_readyz};
@@ -84,7 +84,7 @@ async fn snapshot_saved_under_load_restores_with_the_same_keys_and_tokens() {
     let _restored = serve(&cluster, "restored", [&api, &peer], &[]);
     // The CA is unchanged, so existing client certificates still work.
     let old = kubeconfig::read(&cluster.kubeconfig()).unwrap();
-    let access = Access {
+    let access = ClientConfig {
         server: format!("https://{api}"),
         ..old
     };
@@ -103,7 +103,7 @@ async fn snapshot_saved_under_load_restores_with_the_same_keys_and_tokens() {
         "the revision went backwards"
     );
 
-    let by_token = Access {
+    let by_token = ClientConfig {
         identity: None,
         token: Some(account_token),
         ..access

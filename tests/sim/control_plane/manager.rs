@@ -46,7 +46,7 @@ pub async fn run(world: Arc<World>, id: Id) {
             admission: Arc::new(kontiki_registry::AdmitAll),
             service_ranges: Default::default(),
             profiles: Vec::new(),
-            ask: Arc::new(|_| std::future::ready(Err("no API server".to_owned())).boxed()),
+            api_client: Arc::new(|_| std::future::ready(Err("no API server".to_owned())).boxed()),
             only: Some(CONTROLLERS),
         };
         let leadership = local.consensus().leadership();

@@ -13,7 +13,7 @@ use kontiki_dispatcher::SessionResponses;
 use kontiki_proto::node::session_request::Message as Request;
 use kontiki_proto::node::session_response::Message as Response;
 use kontiki_proto::node::{Heartbeat, Hello, SessionRequest, StatusBatch};
-use kontiki_runtime::fake::{Fake, once_ends};
+use kontiki_runtime::fake::{Fake, exit_if_once};
 use kontiki_runtime::{EventKind, labels};
 use kontiki_state::Key;
 use parking_lot::Mutex;
@@ -40,7 +40,7 @@ const REQUEST_QUEUE: usize = 16;
 
 pub async fn run(world: Arc<World>, name: &'static str) {
     let clock = Arc::new(WallClock::for_node(&world, name));
-    let runtime = Fake::new(clock.clone(), once_ends);
+    let runtime = Fake::new(clock.clone(), exit_if_once);
     runtime.set_ignores_sigterm(world.below(IGNORE_SIGTERM_ONE_IN) == 0);
     observe(&runtime, &world);
     let config = config(name, &runtime);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_consensus::disk::{Chunks, Snapshot, SnapshotReceiver, StoredSnapshot};
 use kontiki_consensus::transport::Chunk;
-use kontiki_state::{Object, Origin};
+use kontiki_state::{Object, StatePosition};
 use kontiki_storage::{Error, Manifest, Meta};
 use parking_lot::Mutex;
 
@@ -62,7 +62,7 @@ fn handle(process: &Process, durable: &Arc<Mutex<Durable>>, number: u64, image: 
         manifest: Manifest {
             applied: image.meta.applied,
             membership: image.meta.membership.to_vec(),
-            revision: image.meta.origin.revision,
+            revision: image.meta.position.revision,
             files: Vec::new(),
         },
         image,
@@ -84,7 +84,7 @@ impl StoredSnapshot for Handle {
     }
 
     fn chunks(&self) -> Chunks {
-        let origin = self.image.meta.origin;
+        let origin = self.image.meta.position;
         let origin = (origin.revision, origin.compacted, origin.index, origin.term);
         let mut files = vec![(ORIGIN.to_owned(), 0, wire::encode(&origin).to_vec())];
         let objects = self.image.objects.values();
@@ -132,7 +132,7 @@ impl SnapshotReceiver for Receiver {
     fn write(&mut self, chunk: &Chunk) -> Result<(), Error> {
         if chunk.file == ORIGIN {
             let (revision, compacted, index, term) = wire::decode(&chunk.data);
-            self.image.meta.origin = Origin {
+            self.image.meta.position = StatePosition {
                 revision,
                 compacted,
                 index,

@@ -46,7 +46,7 @@ pub struct StoredState {
 impl StoredState {
     pub fn open(process: &Process, durable: Arc<Mutex<Durable>>, log: Arc<Log>) -> Self {
         let image = durable.lock().state.clone();
-        let state = State::load(image.meta.origin, image.read_objects()).unwrap();
+        let state = State::load(image.meta.position, image.read_objects()).unwrap();
         Self {
             process: process.clone(),
             durable,
@@ -68,7 +68,7 @@ impl StateStorage for StoredState {
         }
         let index = meta.applied.unwrap().index;
         let mut image = self.visible.lock();
-        let before = std::mem::replace(&mut image.meta, meta).origin.revision;
+        let before = std::mem::replace(&mut image.meta, meta).position.revision;
         for changes in applied {
             for object in &changes.puts {
                 image.objects.insert(object.key.clone(), object.clone());
@@ -76,7 +76,7 @@ impl StateStorage for StoredState {
             for key in &changes.deletes {
                 image.objects.remove(key);
             }
-            if let Some(entry) = self.log.entry(changes.origin.index) {
+            if let Some(entry) = self.log.entry(changes.position.index) {
                 machine::record_fences(&self.process.world, &entry, changes);
             }
         }
@@ -95,10 +95,10 @@ impl StateStorage for StoredState {
         let stored = &mut self.durable.lock().state;
         let old = std::mem::replace(stored, self.visible.lock().clone());
         if world.has(Bug::AppliedTooFar) {
-            (stored.objects, stored.meta.origin) = (old.objects, old.meta.origin);
+            (stored.objects, stored.meta.position) = (old.objects, old.meta.position);
         } else if world.has(Bug::AppliedTwice) {
             stored.meta.applied = old.meta.applied;
-            stored.meta.origin.index = old.meta.origin.index;
+            stored.meta.position.index = old.meta.position.index;
         }
     }
 

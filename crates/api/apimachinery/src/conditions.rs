@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::field_path::{Errors, Path};
 use crate::json::{list, text};
-use crate::names::{label_name, regex_error};
+use crate::names::{regex_error, validate_label_key};
 use crate::time;
 
 const MAX_REASON_BYTES: usize = 1 << 10;
@@ -28,7 +28,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, object: &Value, pointer: &
 
 fn validate_condition(errors: &mut Errors, path: &Path<'_>, value: &Value) {
     let status = text(value, "/status");
-    label_name(errors, path.child("type"), text(value, "/type"));
+    validate_label_key(errors, path.child("type"), text(value, "/type"));
     if !STATUSES.contains(&status) {
         errors.not_supported(path.child("status"), status, STATUSES);
     }

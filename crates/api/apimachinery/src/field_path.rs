@@ -193,8 +193,7 @@ impl Errors {
         }
     }
 
-    #[deprecated = "nonnegative_if=>nonnegative_if_set later 85260003"]
-    pub fn nonnegative_if<N: Into<i64>>(&mut self, path: Path<'_>, value: Option<N>) {
+    pub fn nonnegative_if_set<N: Into<i64>>(&mut self, path: Path<'_>, value: Option<N>) {
         if let Some(value) = value {
             self.nonnegative(path, value);
         }
@@ -210,8 +209,7 @@ impl Errors {
     }
 
     /// Like [`Errors::one_of`], but accepts an absent value.
-    #[deprecated = "one_of_if=>one_of_if_set later 85260004"]
-    pub fn one_of_if(&mut self, path: Path<'_>, value: Option<&str>, supported: &[&str]) {
+    pub fn one_of_if_set(&mut self, path: Path<'_>, value: Option<&str>, supported: &[&str]) {
         if let Some(value) = value
             && !supported.contains(&value)
         {
@@ -233,24 +231,22 @@ pub fn to_value<T: serde::Serialize>(value: &T) -> Value {
 }
 
 /// Reads an optional field the way Go does: an absent value is an empty one.
-#[deprecated = "Given=>OrEmpty later 85260001"]
-pub trait Given {
+pub trait OrEmpty {
     type Target: ?Sized;
 
-    #[deprecated = "given=>or_empty later 85260002"]
-    fn given(&self) -> &Self::Target;
+    fn or_empty(&self) -> &Self::Target;
 }
 
-impl Given for Option<String> {
+impl OrEmpty for Option<String> {
     type Target = str;
-    fn given(&self) -> &str {
+    fn or_empty(&self) -> &str {
         self.as_deref().unwrap_or_default()
     }
 }
 
-impl<T> Given for Option<Vec<T>> {
+impl<T> OrEmpty for Option<Vec<T>> {
     type Target = [T];
-    fn given(&self) -> &[T] {
+    fn or_empty(&self) -> &[T] {
         self.as_deref().unwrap_or_default()
     }
 }

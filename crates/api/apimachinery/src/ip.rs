@@ -114,8 +114,7 @@ fn is_mapped(text: &str) -> bool {
 }
 
 /// Validates an address in a strictly parsed field, and returns the error messages.
-#[deprecated = "strict_messages=>validate_strict later 85260005"]
-pub fn strict_messages(text: &str) -> Vec<String> {
+pub fn validate_strict(text: &str) -> Vec<String> {
     let Some(ip) = parse(text) else {
         return vec![BAD_IP.to_owned()];
     };
@@ -129,8 +128,7 @@ pub fn strict_messages(text: &str) -> Vec<String> {
 }
 
 /// Validates a network in a strictly parsed field, and returns the error messages.
-#[deprecated = "strict_cidr_messages=>validate_strict_cidr later 85260006"]
-pub fn strict_cidr_messages(text: &str) -> Vec<String> {
+pub fn validate_strict_cidr(text: &str) -> Vec<String> {
     let Some(cidr) = Cidr::parse(text) else {
         return vec![BAD_CIDR.to_owned()];
     };
@@ -147,8 +145,7 @@ pub fn strict_cidr_messages(text: &str) -> Vec<String> {
 }
 
 /// Validates an interface address with its prefix length, such as `192.168.1.5/24`, and returns the error messages.
-#[deprecated = "interface_messages=>validate_interface_address later 85260007"]
-pub fn interface_messages(text: &str) -> Vec<String> {
+pub fn validate_interface_address(text: &str) -> Vec<String> {
     let Some(cidr) = Cidr::parse(text) else {
         let message = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
         return vec![message.to_owned()];
@@ -179,16 +176,14 @@ fn has_leading_zeros(cidr: &str) -> bool {
 }
 
 /// Validates an address in a leniently parsed field (upstream's `IsValidIPForLegacyField`).
-#[deprecated = "legacy=>validate_legacy later 85260008"]
-pub fn legacy(errors: &mut Errors, path: Path<'_>, text: &str) {
+pub fn validate_legacy(errors: &mut Errors, path: Path<'_>, text: &str) {
     if parse(text).is_none() {
         errors.invalid(path, text, BAD_IP);
     }
 }
 
 /// Validates and returns a network in a leniently parsed field.
-#[deprecated = "legacy_cidr=>validate_legacy_cidr later 85260009"]
-pub fn legacy_cidr(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<Cidr> {
+pub fn validate_legacy_cidr(errors: &mut Errors, path: Path<'_>, text: &str) -> Option<Cidr> {
     let cidr = Cidr::parse(text);
     if cidr.is_none() {
         errors.invalid(path, text, BAD_CIDR);
@@ -262,7 +257,7 @@ mod tests {
             ("1.2.3", BAD_IP),
             ("1.2.3.0/24", BAD_IP),
         ] {
-            assert_eq!(strict_messages(text).join("|"), message, "{text}");
+            assert_eq!(validate_strict(text).join("|"), message, "{text}");
         }
         for (text, message) in [
             ("10.0.0.0/8", ""),
@@ -286,7 +281,7 @@ mod tests {
             ("10.0.0.0/33", BAD_CIDR),
             ("10.0.0.0/+8", BAD_CIDR),
         ] {
-            assert_eq!(strict_cidr_messages(text).join("|"), message, "{text}");
+            assert_eq!(validate_strict_cidr(text).join("|"), message, "{text}");
         }
     }
 

@@ -9,8 +9,7 @@ use serde_json::{Map, Value};
 pub type Fields = Map<String, Value>;
 
 /// Whether `key` is absent, null or an empty string.
-#[deprecated = "unset=>is_unset later 85260014"]
-pub fn unset(fields: &Fields, key: &str) -> bool {
+pub fn is_unset(fields: &Fields, key: &str) -> bool {
     match fields.get(key) {
         None | Some(Value::Null) => true,
         Some(Value::String(text)) => text.is_empty(),
@@ -19,45 +18,39 @@ pub fn unset(fields: &Fields, key: &str) -> bool {
 }
 
 /// Sets `key` if it is absent, null or an empty string.
-#[deprecated = "or=>default_if_empty later 85260010"]
-pub fn or(fields: &mut Fields, key: &str, value: impl Into<Value>) {
-    if unset(fields, key) {
+pub fn default_if_empty(fields: &mut Fields, key: &str, value: impl Into<Value>) {
+    if is_unset(fields, key) {
         fields.insert(key.to_owned(), value.into());
     }
 }
 
 /// Sets `key` if it is unset or 0, for fields that are plain integers upstream.
-#[deprecated = "or_zero=>default_if_zero later 85260011"]
-pub fn or_zero(fields: &mut Fields, key: &str, value: i64) {
-    if unset(fields, key) || fields[key] == 0 {
+pub fn default_if_zero(fields: &mut Fields, key: &str, value: i64) {
+    if is_unset(fields, key) || fields[key] == 0 {
         fields.insert(key.to_owned(), value.into());
     }
 }
 
 /// Sets `key` if it is absent or null, for fields that are pointers upstream. An empty string is kept.
-#[deprecated = "or_pointer=>default_if_null later 85260012"]
-pub fn or_pointer(fields: &mut Fields, key: &str, value: impl Into<Value>) {
+pub fn default_if_null(fields: &mut Fields, key: &str, value: impl Into<Value>) {
     if fields.get(key).is_none_or(Value::is_null) {
         fields.insert(key.to_owned(), value.into());
     }
 }
 
 /// The object at `key`, if there is one.
-#[deprecated = "child=>child_mut later 85260015"]
-pub fn child<'a>(fields: &'a mut Fields, key: &str) -> Option<&'a mut Fields> {
+pub fn child_mut<'a>(fields: &'a mut Fields, key: &str) -> Option<&'a mut Fields> {
     fields.get_mut(key).and_then(Value::as_object_mut)
 }
 
 /// The object at `key`, which is created if it is absent or of another type.
-#[deprecated = "ensure=>ensure_object later 85260016"]
-pub fn ensure<'a>(fields: &'a mut Fields, key: &str) -> &'a mut Fields {
+pub fn ensure_object<'a>(fields: &'a mut Fields, key: &str) -> &'a mut Fields {
     let value = fields.entry(key).or_insert(Value::Null);
-    into_object(value)
+    object_mut(value)
 }
 
 /// Borrows the value as an object, replacing any other value with an empty object.
-#[deprecated = "into_object=>object_mut later 85260017"]
-pub fn into_object(value: &mut Value) -> &mut Fields {
+pub fn object_mut(value: &mut Value) -> &mut Fields {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
@@ -67,8 +60,7 @@ pub fn into_object(value: &mut Value) -> &mut Fields {
 }
 
 /// The objects in the list at `key`.
-#[deprecated = "each=>items_mut later 85260013"]
-pub fn each<'a>(fields: &'a mut Fields, key: &str) -> impl Iterator<Item = &'a mut Fields> {
+pub fn items_mut<'a>(fields: &'a mut Fields, key: &str) -> impl Iterator<Item = &'a mut Fields> {
     let items = fields.get_mut(key).and_then(Value::as_array_mut);
     items.into_iter().flatten().filter_map(Value::as_object_mut)
 }
@@ -115,20 +107,19 @@ pub fn decode<T: DeserializeOwned + Default>(
 }
 
 /// Whether two trees are equal if null, absent fields, and empty lists and objects all count as the same.
-#[deprecated = "same=>semantic_eq later 85260018"]
-pub fn same(a: &Value, b: &Value) -> bool {
+pub fn semantic_eq(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => {
             let covers = |a: &Fields, b: &Fields| {
                 a.iter()
-                    .all(|(key, value)| same(value, b.get(key).unwrap_or(&Value::Null)))
+                    .all(|(key, value)| semantic_eq(value, b.get(key).unwrap_or(&Value::Null)))
             };
             covers(a, b)
                 && b.iter()
                     .all(|(key, value)| a.contains_key(key) || is_empty(value))
         }
         (Value::Array(a), Value::Array(b)) => {
-            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b))
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| semantic_eq(a, b))
         }
         _ => a == b || (is_empty(a) && is_empty(b)),
     }
@@ -144,8 +135,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// A human-readable diff of two trees: a `-` line and a `+` line for each path that differs.
-#[deprecated = "difference=>diff later 85260019"]
-pub fn difference(old: &Value, new: &Value) -> String {
+pub fn diff(old: &Value, new: &Value) -> String {
     let mut lines = String::new();
     write_diff(&mut lines, String::new(), old, new);
     lines
@@ -153,7 +143,7 @@ pub fn difference(old: &Value, new: &Value) -> String {
 
 fn write_diff(lines: &mut String, path: String, old: &Value, new: &Value) {
     match (old, new) {
-        _ if same(old, new) => {}
+        _ if semantic_eq(old, new) => {}
         (Value::Object(a), Value::Object(b)) => {
             let added = b.keys().filter(|key| !a.contains_key(*key));
             for key in a.keys().chain(added) {
@@ -202,10 +192,10 @@ mod tests {
     fn empty_and_absent_values_are_equal() {
         let a = json!({"a": [], "b": {"c": null}, "d": 1});
         let b = json!({"d": 1, "e": {}});
-        assert!(same(&a, &b) && same(&b, &a));
-        assert!(!same(&a, &json!({"d": 2})));
+        assert!(semantic_eq(&a, &b) && semantic_eq(&b, &a));
+        assert!(!semantic_eq(&a, &json!({"d": 2})));
         assert_eq!(
-            difference(&json!({"x": [{"y": 1}], "z": 1}), &json!({"x": [{"y": 2}]})),
+            diff(&json!({"x": [{"y": 1}], "z": 1}), &json!({"x": [{"y": 2}]})),
             "  - x[0].y: 1\n  + x[0].y: 2\n  - z: 1\n"
         );
     }

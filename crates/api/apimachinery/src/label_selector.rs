@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use serde_json::Value;
 
-use crate::field_path::{Errors, Given, Path};
+use crate::field_path::{Errors, OrEmpty, Path};
 use crate::json::decode;
 use crate::selector;
 
@@ -23,7 +23,7 @@ pub fn is_empty(selector: &LabelSelector) -> bool {
         .match_labels
         .as_ref()
         .is_none_or(BTreeMap::is_empty)
-        && selector.match_expressions.given().is_empty()
+        && selector.match_expressions.or_empty().is_empty()
 }
 
 pub fn matches(selector: &LabelSelector, labels: Option<&BTreeMap<String, String>>) -> bool {
@@ -33,15 +33,13 @@ pub fn matches(selector: &LabelSelector, labels: Option<&BTreeMap<String, String
 }
 
 /// Formats the selector at a JSON pointer for a table.
-#[deprecated = "cell_at=>format_at later 85260082"]
-pub fn cell_at(object: &Value, pointer: &str) -> String {
+pub fn format_at(object: &Value, pointer: &str) -> String {
     decode(object.pointer(pointer))
-        .map_or_else(|_| "<error>".to_owned(), |selector| cell(Some(&selector)))
+        .map_or_else(|_| "<error>".to_owned(), |selector| format(Some(&selector)))
 }
 
 /// Formats a selector for a table: `<none>` if it is absent or matches everything.
-#[deprecated = "cell=>format later 85260081"]
-pub fn cell(selector: Option<&LabelSelector>) -> String {
+pub fn format(selector: Option<&LabelSelector>) -> String {
     let Some(selector) = selector else {
         return "<none>".to_owned();
     };

@@ -12,12 +12,11 @@ pub use validate::{
     validate_labels, validate_update,
 };
 
-pub use crate::json::into_object as object_mut;
+pub use crate::json::object_mut;
 
 /// Annotation with the SHA-256 of the CA certificates after a rotation. On the Service `default/kubernetes` it identifies the CAs
 /// to trust, and on a Node the CAs that the node currently uses.
-#[deprecated = "AUTHORITIES=>AUTHORITIES_ANNOTATION later 85260020"]
-pub const AUTHORITIES: &str = "kontiki.io/authorities";
+pub const AUTHORITIES_ANNOTATION: &str = "kontiki.io/authorities";
 
 pub const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating \
 resources, although some resources may allow a client to request the generation of an appropriate name \
@@ -33,8 +32,7 @@ lists. More info: https://git.k8s.io/community/contributors/devel/sig-architectu
 pub struct Meta<'a>(Option<&'a Map<String, Value>>);
 
 impl<'a> Meta<'a> {
-    #[deprecated = "of=>new later 85260021"]
-    pub fn of(object: &'a Value) -> Self {
+    pub fn new(object: &'a Value) -> Self {
         Self(object.get("metadata").and_then(Value::as_object))
     }
 
@@ -83,8 +81,7 @@ impl<'a> Meta<'a> {
             .is_some_and(|time| !time.is_null())
     }
 
-    #[deprecated = "is_tracked=>has_managed_fields later 85260022"]
-    pub fn is_tracked(self) -> bool {
+    pub fn has_managed_fields(self) -> bool {
         self.get("managedFields").is_some()
     }
 
@@ -200,7 +197,7 @@ pub fn drop_empty(object: &mut Value) {
 
 /// Fills in the fields that a client may omit from an update, and restores those that it may not change.
 pub fn prepare_update(new: &mut Value, old: &Value) {
-    let old = Meta::of(old);
+    let old = Meta::new(old);
     let metadata = metadata_mut(new);
     metadata.remove("selfLink");
     restore_field(metadata, old, "generation");
@@ -234,11 +231,9 @@ fn restore_field(metadata: &mut Map<String, Value>, old: Meta<'_>, field: &str) 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum StatusMetadata {
     /// The same metadata as any other update, except for these fields.
-    #[deprecated = "SentBut=>AllExcept later 85260023"]
-    SentBut(&'static [&'static str]),
+    AllExcept(&'static [&'static str]),
     /// Nothing (upstream's `ResetObjectMetaForStatus`).
-    #[deprecated = "Kept=>Unchanged later 85260024"]
-    Kept,
+    Unchanged,
 }
 
 /// Resets `new` to `old`, except for the status and the metadata that `metadata` allows to change.
@@ -259,7 +254,7 @@ pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
         }
     }
     match metadata {
-        StatusMetadata::Kept => {
+        StatusMetadata::Unchanged => {
             let kept = old
                 .get("metadata")
                 .and_then(Value::as_object)
@@ -268,19 +263,22 @@ pub fn prepare_status(new: &mut Value, old: &Value, metadata: StatusMetadata) {
             let sent = std::mem::replace(metadata_mut(new), kept);
             take_preconditions(metadata_mut(new), sent);
         }
-        StatusMetadata::SentBut(kept) => {
+        StatusMetadata::AllExcept(kept) => {
             prepare_update(new, old);
             let sent = metadata_mut(new);
             for field in kept {
-                restore_field(sent, Meta::of(old), field);
+                restore_field(sent, Meta::new(old), field);
             }
         }
     }
 }
 
 /// Resets `new` to `old`, except for managed fields, preconditions, and the fields that `take(kept, sent)` copies from `new`.
-#[deprecated = "prepare_part=>prepare_subresource later 85260026"]
-pub fn prepare_part(new: &mut Value, old: &Value, take: impl FnOnce(&mut Value, &mut Value)) {
+pub fn prepare_subresource(
+    new: &mut Value,
+    old: &Value,
+    take: impl FnOnce(&mut Value, &mut Value),
+) {
     let mut merged = old.clone();
     take(&mut merged, new);
     take_preconditions(metadata_mut(&mut merged), std::mem::take(metadata_mut(new)));
@@ -310,15 +308,14 @@ pub fn prepare_finalize(new: &mut Value, old: &Value) {
         Some(finalizers) => spec.insert("finalizers".to_owned(), finalizers.clone()),
         None => spec.remove("finalizers"),
     };
-    let version = Meta::of(&sent).resource_version();
+    let version = Meta::new(&sent).resource_version();
     if !version.is_empty() {
         metadata_mut(new).insert("resourceVersion".to_owned(), version.into());
     }
 }
 
 /// Increments the generation if anything other than metadata and status differs from `old`.
-#[deprecated = "count_generation=>update_generation later 85260025"]
-pub fn count_generation(new: &mut Value, old: &Value) {
+pub fn update_generation(new: &mut Value, old: &Value) {
     let counted = |field: &str| !matches!(field, "metadata" | "status" | "kind" | "apiVersion");
     fn fields(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
         object.as_object().into_iter().flatten()
@@ -326,17 +323,15 @@ pub fn count_generation(new: &mut Value, old: &Value) {
     let counts = |(field, value): &(&String, &Value)| counted(field) && !value.is_null();
     let same = fields(new).filter(counts).eq(fields(old).filter(counts));
     if !same {
-        let generation = Meta::of(old).generation() + 1;
+        let generation = Meta::new(old).generation() + 1;
         metadata_mut(new).insert("generation".to_owned(), generation.into());
     }
 }
 
 /// The finalizer that makes the garbage collector release the dependents of an object.
-#[deprecated = "ORPHAN=>ORPHAN_FINALIZER later 85260027"]
-pub const ORPHAN: &str = "orphan";
+pub const ORPHAN_FINALIZER: &str = "orphan";
 /// The finalizer that makes the garbage collector delete the dependents first.
-#[deprecated = "FOREGROUND=>FOREGROUND_FINALIZER later 85260028"]
-pub const FOREGROUND: &str = "foregroundDeletion";
+pub const FOREGROUND_FINALIZER: &str = "foregroundDeletion";
 
 #[cfg(test)]
 mod tests {
@@ -351,11 +346,11 @@ mod tests {
         let mut new = json!({"metadata": {"name": "a", "generation": 9,
             "creationTimestamp": "2001-01-01T00:00:00Z"}, "spec": {"x": 1}});
         prepare_update(&mut new, &old);
-        count_generation(&mut new, &old);
+        update_generation(&mut new, &old);
         assert_eq!(new, old);
         new["spec"]["x"] = json!(2);
-        count_generation(&mut new, &old);
-        assert_eq!(Meta::of(&new).generation(), 4);
+        update_generation(&mut new, &old);
+        assert_eq!(Meta::new(&new).generation(), 4);
     }
 
     #[test]
@@ -376,7 +371,7 @@ mod tests {
         let kept = json!({"metadata": {"name": "a"}});
         let mut new = kept.clone();
         prepare_update(&mut new, &deleting);
-        assert!(Meta::of(&new).is_deleting());
+        assert!(Meta::new(&new).is_deleting());
         prepare_update(&mut new, &kept);
         assert_eq!(
             validate_update(&new, &kept)[0].to_string(),
@@ -398,12 +393,12 @@ mod tests {
         };
         let kept =
             json!({"name": "a", "generation": 3, "labels": {"x": "1"}, "resourceVersion": "7"});
-        assert_eq!(after(StatusMetadata::Kept), kept);
+        assert_eq!(after(StatusMetadata::Unchanged), kept);
         let labels_kept = json!({"name": "a", "generation": 3, "labels": {"x": "1"}, "annotations": {"y": "1"},
             "resourceVersion": "7"});
-        assert_eq!(after(StatusMetadata::SentBut(&["labels"])), labels_kept);
+        assert_eq!(after(StatusMetadata::AllExcept(&["labels"])), labels_kept);
         assert_eq!(
-            after(StatusMetadata::SentBut(&[]))["labels"],
+            after(StatusMetadata::AllExcept(&[]))["labels"],
             json!({"x": "2"})
         );
     }

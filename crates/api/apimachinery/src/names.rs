@@ -3,7 +3,7 @@
 //! The functions of this file return error messages, and none for a valid value. They scan bytes and use no regular expressions.
 //! The `validate_*` functions report errors for a field path.
 
-use crate::meta::{FOREGROUND, ORPHAN};
+use crate::meta::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER};
 
 mod validate;
 
@@ -17,8 +17,7 @@ const MAX_SUBDOMAIN_BYTES: usize = 253;
 const MAX_PORT_NAME_BYTES: usize = 15;
 
 /// `must be no more than N bytes`.
-#[deprecated = "max_len=>max_len_error later 85260030"]
-pub fn max_len(bytes: usize) -> String {
+pub fn max_len_error(bytes: usize) -> String {
     format!("must be no more than {bytes} bytes")
 }
 
@@ -66,7 +65,7 @@ fn is_subdomain(text: &str) -> bool {
 pub fn dns1123_label(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_BYTES {
-        errors.push(max_len(MAX_LABEL_BYTES));
+        errors.push(max_len_error(MAX_LABEL_BYTES));
     }
     if !is_label(value) {
         errors.push(if is_subdomain(value) {
@@ -86,7 +85,7 @@ pub fn dns1123_label(value: &str) -> Vec<String> {
 pub fn dns1123_subdomain(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_SUBDOMAIN_BYTES {
-        errors.push(max_len(MAX_SUBDOMAIN_BYTES));
+        errors.push(max_len_error(MAX_SUBDOMAIN_BYTES));
     }
     if !is_subdomain(value) {
         errors.push(regex_error(
@@ -103,7 +102,7 @@ pub fn dns1123_subdomain(value: &str) -> Vec<String> {
 pub fn wildcard_dns1123_subdomain(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_SUBDOMAIN_BYTES {
-        errors.push(max_len(MAX_SUBDOMAIN_BYTES));
+        errors.push(max_len_error(MAX_SUBDOMAIN_BYTES));
     }
     if !value.strip_prefix("*.").is_some_and(is_subdomain) {
         errors.push(regex_error(
@@ -119,7 +118,7 @@ pub fn wildcard_dns1123_subdomain(value: &str) -> Vec<String> {
 pub fn dns1035_label(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_BYTES {
-        errors.push(max_len(MAX_LABEL_BYTES));
+        errors.push(max_len_error(MAX_LABEL_BYTES));
     }
     if !(is_label(value) && value.as_bytes()[0].is_ascii_lowercase()) {
         errors.push(regex_error(
@@ -161,7 +160,7 @@ pub fn qualified_name(value: &str) -> Vec<String> {
     if name.is_empty() {
         errors.push("name part must be non-empty".to_owned());
     } else if name.len() > MAX_LABEL_BYTES {
-        errors.push(format!("name part {}", max_len(MAX_LABEL_BYTES)));
+        errors.push(format!("name part {}", max_len_error(MAX_LABEL_BYTES)));
     }
     if !matches_charset(name, |byte| byte.is_ascii_alphanumeric(), b"-_.") {
         errors.push(format!("name part {}", charset_error()));
@@ -172,7 +171,7 @@ pub fn qualified_name(value: &str) -> Vec<String> {
 pub fn label_value(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_LABEL_BYTES {
-        errors.push(max_len(MAX_LABEL_BYTES));
+        errors.push(max_len_error(MAX_LABEL_BYTES));
     }
     if !value.is_empty() && !matches_charset(value, |byte| byte.is_ascii_alphanumeric(), b"-_.") {
         errors.push(regex_error(
@@ -188,7 +187,7 @@ pub fn label_value(value: &str) -> Vec<String> {
 pub fn config_map_key(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_SUBDOMAIN_BYTES {
-        errors.push(max_len(MAX_SUBDOMAIN_BYTES));
+        errors.push(max_len_error(MAX_SUBDOMAIN_BYTES));
     }
     let allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     if value.is_empty() || !value.bytes().all(allowed) {
@@ -210,7 +209,10 @@ pub fn config_map_key(value: &str) -> Vec<String> {
 
 /// Finalizers that need no domain.
 pub fn is_standard_finalizer(value: &str) -> bool {
-    matches!(value, "kubernetes" | ORPHAN | FOREGROUND)
+    matches!(
+        value,
+        "kubernetes" | ORPHAN_FINALIZER | FOREGROUND_FINALIZER
+    )
 }
 
 pub fn port_number(port: impl Into<i64>) -> Vec<String> {
@@ -225,7 +227,7 @@ pub fn port_number(port: impl Into<i64>) -> Vec<String> {
 pub fn port_name(value: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if value.len() > MAX_PORT_NAME_BYTES {
-        errors.push(max_len(MAX_PORT_NAME_BYTES));
+        errors.push(max_len_error(MAX_PORT_NAME_BYTES));
     }
     if value.is_empty()
         || !value
@@ -265,20 +267,17 @@ fn rule(check: fn(&str) -> Vec<String>, name: &str, prefix: bool) -> Vec<String>
 }
 
 /// `NameIsDNSSubdomain`.
-#[deprecated = "subdomain=>name_is_dns_subdomain later 85260031"]
-pub fn subdomain(name: &str, prefix: bool) -> Vec<String> {
+pub fn name_is_dns_subdomain(name: &str, prefix: bool) -> Vec<String> {
     rule(dns1123_subdomain, name, prefix)
 }
 
 /// `NameIsDNSLabel`.
-#[deprecated = "label=>name_is_dns_label later 85260032"]
-pub fn label(name: &str, prefix: bool) -> Vec<String> {
+pub fn name_is_dns_label(name: &str, prefix: bool) -> Vec<String> {
     rule(dns1123_label, name, prefix)
 }
 
 /// `NameIsDNS1035Label`.
-#[deprecated = "label_1035=>name_is_dns1035_label later 85260033"]
-pub fn label_1035(name: &str, prefix: bool) -> Vec<String> {
+pub fn name_is_dns1035_label(name: &str, prefix: bool) -> Vec<String> {
     rule(dns1035_label, name, prefix)
 }
 
@@ -399,8 +398,8 @@ mod tests {
 
     #[test]
     fn prefixes_may_end_in_a_hyphen() {
-        assert!(subdomain("web-", true).is_empty());
-        assert!(!subdomain("web-", false).is_empty());
+        assert!(name_is_dns_subdomain("web-", true).is_empty());
+        assert!(!name_is_dns_subdomain("web-", false).is_empty());
     }
 
     #[test]

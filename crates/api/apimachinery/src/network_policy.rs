@@ -41,12 +41,11 @@ pub struct Peers {
 pub struct Port {
     /// `TCP`, `UDP` or `SCTP`.
     pub protocol: String,
-    pub to: To,
+    pub to: PortNumbers,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[deprecated = "To=>PortNumbers later 85260046"]
-pub enum To {
+pub enum PortNumbers {
     /// All ports of the protocol.
     Any,
     /// An inclusive range.

@@ -44,28 +44,25 @@ const EXTENSION_RAW: u32 = 1;
 
 /// An object failed to decode or encode.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{}", self.why)]
+#[error("{}", self.message)]
 pub struct Error {
     /// `apiVersion` and `kind`, if they could be decoded before the error.
-    #[deprecated = "told=>type_meta later 85260060"]
-    pub told: Option<(String, String)>,
+    pub type_meta: Option<(String, String)>,
     /// The error message of Go's decoder.
-    #[deprecated = "why=>message later 85260061"]
-    pub why: String,
+    pub message: String,
 }
 
 impl Error {
     fn new(why: impl Into<String>) -> Self {
         Self {
-            told: None,
-            why: why.into(),
+            type_meta: None,
+            message: why.into(),
         }
     }
 }
 
 /// Whether objects of this type have a protobuf form.
-#[deprecated = "knows=>supports later 85260062"]
-pub fn knows(api_version: &str, kind: &str) -> bool {
+pub fn supports(api_version: &str, kind: &str) -> bool {
     table::root(api_version, kind).is_some()
 }
 
@@ -91,7 +88,7 @@ pub fn decode(bytes: &[u8], default: (&str, &str)) -> Result<Value, Error> {
         default.0.clone_into(&mut api_version);
     }
     object(&api_version, &kind, raw).map_err(|error| Error {
-        told: Some((api_version.clone(), kind.clone())),
+        type_meta: Some((api_version.clone(), kind.clone())),
         ..error
     })
 }
@@ -144,7 +141,7 @@ fn go_bytes(bytes: &[u8]) -> String {
 /// Encodes an object with its envelope.
 pub fn encode(object: &Value) -> Result<Vec<u8>, Error> {
     let text = |field: &str| object[field].as_str().unwrap_or_default();
-    let encoder = Form::of(text("apiVersion"), text("kind"))?;
+    let encoder = Encoder::new(text("apiVersion"), text("kind"))?;
     let mut raw = Vec::new();
     encoder.write(object, &mut raw)?;
     let mut out = Vec::with_capacity(raw.len() + 64);
@@ -156,17 +153,15 @@ pub fn encode(object: &Value) -> Result<Vec<u8>, Error> {
 
 /// Encodes objects of one type incrementally, such as the items of a list.
 #[derive(Debug, Clone)]
-#[deprecated = "Form=>Encoder later 85260063"]
-pub struct Form {
+pub struct Encoder {
     api_version: String,
     kind: String,
     message: &'static Message,
 }
 
-impl Form {
+impl Encoder {
     /// Fails if the type has no protobuf form.
-    #[deprecated = "of=>new later 85260064"]
-    pub fn of(api_version: &str, kind: &str) -> Result<Self, Error> {
+    pub fn new(api_version: &str, kind: &str) -> Result<Self, Error> {
         let message = table::root(api_version, kind).ok_or_else(|| {
             Error::new(format!(
                 "object {kind} in version \"{api_version}\" does not implement the protobuf marshalling interface and \
@@ -214,8 +209,7 @@ pub fn write_tail(out: &mut Vec<u8>) {
 }
 
 /// Wraps an enveloped object in a `WatchEvent`.
-#[deprecated = "event=>watch_event later 85260065"]
-pub fn event(kind: &str, object: &[u8]) -> Vec<u8> {
+pub fn watch_event(kind: &str, object: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(object.len() + 32);
     out.bytes(EVENT_TYPE, kind.as_bytes());
     out.delimited(EVENT_OBJECT, |out| out.bytes(EXTENSION_RAW, object));

@@ -43,16 +43,14 @@ pub struct Quantity {
 }
 
 impl Quantity {
-    #[deprecated = "units=>from_units later 85260066"]
-    pub fn units(units: i64, format: Format) -> Self {
+    pub fn from_units(units: i64, format: Format) -> Self {
         Self {
             nanos: i128::from(units) * NANO,
             format,
         }
     }
 
-    #[deprecated = "milli=>from_milli later 85260067"]
-    pub fn milli(milli: i64) -> Self {
+    pub fn from_milli(milli: i64) -> Self {
         Self {
             nanos: i128::from(milli) * (NANO / 1000),
             format: Format::DecimalSi,
@@ -70,8 +68,7 @@ impl Quantity {
     }
 
     /// The nearest double.
-    #[deprecated = "approximate=>to_f64 later 85260070"]
-    pub fn approximate(self) -> f64 {
+    pub fn to_f64(self) -> f64 {
         self.nanos as f64 / NANO as f64
     }
 
@@ -86,8 +83,7 @@ impl Quantity {
 
     /// The sum, capped, in this quantity's format.
     #[must_use]
-    #[deprecated = "plus=>saturating_add later 85260068"]
-    pub fn plus(self, other: Self) -> Self {
+    pub fn saturating_add(self, other: Self) -> Self {
         Self {
             nanos: (self.nanos + other.nanos).clamp(-MAX, MAX),
             format: self.format_with(other),
@@ -96,8 +92,7 @@ impl Quantity {
 
     /// The difference, capped, in this quantity's format.
     #[must_use]
-    #[deprecated = "minus=>saturating_sub later 85260069"]
-    pub fn minus(self, other: Self) -> Self {
+    pub fn saturating_sub(self, other: Self) -> Self {
         Self {
             nanos: (self.nanos - other.nanos).clamp(-MAX, MAX),
             format: self.format_with(other),
@@ -295,7 +290,7 @@ impl std::ops::Add for Quantity {
     type Output = Self;
 
     fn add(self, other: Self) -> Self {
-        self.plus(other)
+        self.saturating_add(other)
     }
 }
 
@@ -401,9 +396,9 @@ mod tests {
         let sum = "100m"
             .parse::<Quantity>()
             .unwrap()
-            .plus("1".parse().unwrap());
+            .saturating_add("1".parse().unwrap());
         assert_eq!(sum.to_string(), "1100m");
-        let counted = Quantity::milli(0).plus("10Mi".parse().unwrap());
+        let counted = Quantity::from_milli(0).saturating_add("10Mi".parse().unwrap());
         assert_eq!(counted.to_string(), "10Mi");
         assert!("1Ki".parse::<Quantity>().unwrap() > "1k".parse().unwrap());
     }

@@ -9,8 +9,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 /// The id under which a node receives its own labels and taints, as a Node object without other fields.
-#[deprecated = "STANDING=>OWN_NODE_RESOURCE later 85260071"]
-pub const STANDING: &str = "nodes.own";
+pub const OWN_NODE_RESOURCE: &str = "nodes.own";
 
 /// Whether `toleration` covers `taint`, as `v1helper.Toleration.ToleratesTaint`.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
@@ -95,8 +94,7 @@ fn compare(value: &str, values: &[String]) -> Option<(i64, i64)> {
 }
 
 /// Whether the pod's nodeSelector and required node affinity admit a node.
-#[deprecated = "node_affinity_admits=>matches_node_affinity later 85260072"]
-pub fn node_affinity_admits(pod: &Pod, labels: &BTreeMap<String, String>, name: &str) -> bool {
+pub fn matches_node_affinity(pod: &Pod, labels: &BTreeMap<String, String>, name: &str) -> bool {
     let Some(spec) = &pod.spec else { return true };
     let has_label = |(key, value)| labels.get::<String>(key) == Some(value);
     if !spec.node_selector.iter().flatten().all(has_label) {

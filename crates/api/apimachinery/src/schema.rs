@@ -42,26 +42,23 @@ pub enum Schema {
     /// Any value, where objects are treated as maps: the parts of a custom resource that its schema does not specify.
     Deduced,
     /// A reference to a struct that contains itself (`JSONSchemaProps`).
-    #[deprecated = "Later=>Recursive later 85260074"]
-    Later(Later),
+    Recursive(Recursive),
     /// Such a reference, or any value that is not an object.
-    #[deprecated = "Either=>RecursiveOrAny later 85260075"]
-    Either(Later),
+    RecursiveOrAny(Recursive),
 }
 
 /// A reference to a recursive schema, which is set once that schema is compiled.
 #[derive(Clone, Default)]
-#[deprecated = "Later=>Recursive later 85260073"]
-pub struct Later(Arc<OnceLock<Schema>>);
+pub struct Recursive(Arc<OnceLock<Schema>>);
 
-impl Later {
+impl Recursive {
     fn get(&self) -> &Schema {
         self.0.get().unwrap_or(&Schema::Any)
     }
 }
 
 // A derived implementation would recurse forever.
-impl fmt::Debug for Later {
+impl fmt::Debug for Recursive {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Later")
     }
@@ -77,8 +74,7 @@ pub struct Object {
     /// Whether server-side apply treats it as a single value (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
     /// The schema of fields that are not in `fields`; `None` if there can be no others.
-    #[deprecated = "rest=>additional later 85260076"]
-    pub rest: Option<Schema>,
+    pub additional: Option<Schema>,
     /// Time fields that Go writes even if they are unset. Typed clients reject an object that lacks one.
     pub times: Vec<(Box<str>, Schema)>,
 }
@@ -128,8 +124,7 @@ pub struct Key {
 
 impl Key {
     /// The value of this key field in an item, or its default.
-    #[deprecated = "of=>value_in later 85260079"]
-    pub fn of<'a>(&'a self, item: &'a Value) -> Option<&'a Value> {
+    pub fn value_in<'a>(&'a self, item: &'a Value) -> Option<&'a Value> {
         item.get(&*self.name)
             .filter(|value| !value.is_null())
             .or(self.default.as_ref())
@@ -147,20 +142,19 @@ pub enum Merge {
 
 impl Schema {
     /// Follows a recursive reference; any other schema resolves to itself.
-    #[deprecated = "known=>resolved later 85260077"]
-    pub fn known(&self) -> &Self {
+    pub fn resolved(&self) -> &Self {
         match self {
-            Self::Later(reference) | Self::Either(reference) => reference.get(),
+            Self::Recursive(reference) | Self::RecursiveOrAny(reference) => reference.get(),
             other => other,
         }
     }
 
     /// The field of a struct, or the value of a map.
     pub fn field(&self, name: &str) -> Option<&Schema> {
-        match self.known() {
+        match self.resolved() {
             Self::Object(object) => (object.fields.get(name))
                 .map(|field| &field.schema)
-                .or(object.rest.as_ref()),
+                .or(object.additional.as_ref()),
             Self::Map(value) => Some(value),
             Self::Deduced => Some(self),
             _ => None,
@@ -168,8 +162,7 @@ impl Schema {
     }
 
     /// The schema at a path of field names, in which `[]` selects the items of a list.
-    #[deprecated = "at=>at_path later 85260080"]
-    pub fn at(&self, path: &[&str]) -> Option<&Schema> {
+    pub fn at_path(&self, path: &[&str]) -> Option<&Schema> {
         path.iter()
             .try_fold(self, |schema, step| match (schema, *step) {
                 (Self::List(list), "[]") => Some(&list.item),
@@ -178,9 +171,8 @@ impl Schema {
     }
 
     /// The zero value of a struct as Go writes it, with the numbers and booleans that it never omits.
-    #[deprecated = "unset=>zero_value later 85260078"]
-    pub fn unset(&self) -> Value {
-        let Self::Object(object) = self.known() else {
+    pub fn zero_value(&self) -> Value {
+        let Self::Object(object) = self.resolved() else {
             return Value::Object(Map::new());
         };
         let required = object.fields.iter().filter(|(_, field)| field.required);

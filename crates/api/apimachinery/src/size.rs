@@ -42,8 +42,7 @@ pub struct Size {
 
 impl Size {
     /// Measures a tree. This recurses, so the tree must come from a decoder or a step that limits its depth.
-    #[deprecated = "of=>measure later 85260084"]
-    pub fn of(value: &Value) -> Self {
+    pub fn measure(value: &Value) -> Self {
         let mut size = Self::default();
         size.add(value, 0);
         size
@@ -139,9 +138,9 @@ impl Budget {
 /// Estimates the memory that the structs in the lists of a built-in object will take. Three bytes of a request (`{},`) become a
 /// container with defaults, and then a Rust struct with room for all of its fields.
 pub fn item_cost(schema: &Schema, value: &Value) -> usize {
-    match (schema.known(), value) {
+    match (schema.resolved(), value) {
         (Schema::List(list), Value::Array(items)) => {
-            let base_cost = match list.item.known() {
+            let base_cost = match list.item.resolved() {
                 Schema::Object(object) => ITEM_BASE_COST + object.fields.len(),
                 _ => 0,
             };
@@ -179,7 +178,7 @@ mod tests {
                 n_objects,
                 depth,
             };
-            assert_eq!(Size::of(&value), expected, "{value}");
+            assert_eq!(Size::measure(&value), expected, "{value}");
         }
     }
 
@@ -190,7 +189,7 @@ mod tests {
         let error = budget.charge(Size::flat(1)).unwrap_err();
         assert_eq!(error.0, "the copies would exceed the limit of 10 bytes");
 
-        let nested = Size::of(&json!({"a": {"b": 1}}));
+        let nested = Size::measure(&json!({"a": {"b": 1}}));
         let error = Budget::new("it", 100, 1).charge(nested).unwrap_err();
         assert_eq!(error.0, "it would exceed the limit of 1 JSON objects");
     }

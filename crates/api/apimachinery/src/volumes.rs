@@ -25,17 +25,13 @@ pub const NODE_ATTRIBUTE: &str = "node";
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Claim annotation with the nodes that recently failed to provision its volume: the time of the last failure and then the node
 /// names, separated by spaces.
-#[deprecated = "REFUSING_NODES=>FAILED_NODES later 85260096"]
-pub const REFUSING_NODES: &str = "storage.kontiki.io/refusing-nodes";
+pub const FAILED_NODES: &str = "storage.kontiki.io/refusing-nodes";
 /// Finalizer that protects a claim while a pod uses it.
-#[deprecated = "CLAIM_IN_USE=>PVC_PROTECTION_FINALIZER later 85260085"]
-pub const CLAIM_IN_USE: &str = "kubernetes.io/pvc-protection";
+pub const PVC_PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// Finalizer that protects a volume while a claim or node uses it, or a driver has yet to delete it.
-#[deprecated = "VOLUME_IN_USE=>PV_PROTECTION_FINALIZER later 85260086"]
-pub const VOLUME_IN_USE: &str = "kubernetes.io/pv-protection";
+pub const PV_PROTECTION_FINALIZER: &str = "kubernetes.io/pv-protection";
 /// Finalizer that protects a VolumeAttributesClass while a claim or volume refers to it.
-#[deprecated = "ATTRIBUTES_CLASS_IN_USE=>VAC_PROTECTION_FINALIZER later 85260087"]
-pub const ATTRIBUTES_CLASS_IN_USE: &str = "kubernetes.io/vac-protection";
+pub const VAC_PROTECTION_FINALIZER: &str = "kubernetes.io/vac-protection";
 
 /// The properties of a node that volume topology depends on.
 #[derive(Debug, Clone, Copy)]
@@ -45,8 +41,7 @@ pub struct NodeRef<'a> {
 }
 
 /// The names of the claims that a pod uses, including those of ephemeral volumes.
-#[deprecated = "claims_of=>pod_claim_names later 85260088"]
-pub fn claims_of(pod: &Pod) -> Vec<String> {
+pub fn pod_claim_names(pod: &Pod) -> Vec<String> {
     let name = pod.metadata.name.as_deref().unwrap_or_default();
     let spec = pod.spec.as_ref();
     let volumes = spec.and_then(|spec| spec.volumes.as_ref());
@@ -61,8 +56,7 @@ pub fn claims_of(pod: &Pod) -> Vec<String> {
 }
 
 /// The storage class that a claim requests; empty if it has none.
-#[deprecated = "class_of=>claim_class_name later 85260089"]
-pub fn class_of(claim: &PersistentVolumeClaim) -> &str {
+pub fn claim_class_name(claim: &PersistentVolumeClaim) -> &str {
     let annotations = claim.metadata.annotations.as_ref();
     let beta = annotations
         .and_then(|annotations| annotations.get("volume.beta.kubernetes.io/storage-class"));
@@ -72,8 +66,7 @@ pub fn class_of(claim: &PersistentVolumeClaim) -> &str {
 }
 
 /// Whether the `allowedTopologies` of a class include a node with these labels.
-#[deprecated = "allows=>class_allows_node later 85260090"]
-pub fn allows(class: &StorageClass, labels: &BTreeMap<String, String>) -> bool {
+pub fn class_allows_node(class: &StorageClass, labels: &BTreeMap<String, String>) -> bool {
     let topologies = class.allowed_topologies.as_deref().unwrap_or_default();
     let matches = |term: &TopologySelectorTerm| {
         term.match_label_expressions
@@ -89,26 +82,23 @@ pub fn allows(class: &StorageClass, labels: &BTreeMap<String, String>) -> bool {
 }
 
 /// The time of the last provisioning failure of a claim, in Unix milliseconds, and the nodes that recently failed.
-#[deprecated = "refusing_nodes=>failed_nodes later 85260097"]
-pub fn refusing_nodes(claim: &PersistentVolumeClaim) -> (u64, Vec<&str>) {
+pub fn failed_nodes(claim: &PersistentVolumeClaim) -> (u64, Vec<&str>) {
     let annotations = claim.metadata.annotations.as_ref();
-    let value = annotations.and_then(|annotations| annotations.get(REFUSING_NODES));
+    let value = annotations.and_then(|annotations| annotations.get(FAILED_NODES));
     let mut words = value.into_iter().flat_map(|value| value.split(' '));
     let at_ms = words.next().and_then(time::parse).unwrap_or(0);
     (at_ms, words.collect())
 }
 
 /// The claim's `spec.volumeName`, or an empty string.
-#[deprecated = "volume_of=>claim_volume_name later 85260091"]
-pub fn volume_of(claim: &PersistentVolumeClaim) -> &str {
+pub fn claim_volume_name(claim: &PersistentVolumeClaim) -> &str {
     let spec = claim.spec.as_ref();
     spec.and_then(|spec| spec.volume_name.as_deref())
         .unwrap_or("")
 }
 
 /// Whether a volume's `claimRef` refers to this claim: by name, and also by uid if it has one.
-#[deprecated = "is_for=>is_reserved_for later 85260092"]
-pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+pub fn is_reserved_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let spec = volume.spec.as_ref();
     let reference = spec.and_then(|spec| spec.claim_ref.as_ref());
     reference.is_some_and(|reference| {
@@ -141,14 +131,12 @@ pub fn is_attachment_name(name: &str) -> bool {
 }
 
 /// The name of a CSI volume in a node's `status.volumesInUse`.
-#[deprecated = "used_volume_name=>unique_volume_name later 85260095"]
-pub fn used_volume_name(driver: &str, handle: &str) -> String {
+pub fn unique_volume_name(driver: &str, handle: &str) -> String {
     format!("kubernetes.io/csi/{driver}^{handle}")
 }
 
 /// Converts access modes to CSI's `VolumeCapability.AccessMode.Mode`.
-#[deprecated = "driver_access_mode=>csi_access_mode later 85260100"]
-pub fn driver_access_mode(modes: &[String]) -> i32 {
+pub fn csi_access_mode(modes: &[String]) -> i32 {
     let has = |name: &str| modes.iter().any(|mode| mode == name);
     match (
         has("ReadWriteMany"),
@@ -162,8 +150,7 @@ pub fn driver_access_mode(modes: &[String]) -> i32 {
     }
 }
 
-#[deprecated = "requested=>requested_storage later 85260099"]
-pub fn requested(claim: &PersistentVolumeClaim) -> Quantity {
+pub fn requested_storage(claim: &PersistentVolumeClaim) -> Quantity {
     let spec = claim.spec.as_ref();
     let requests = spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
     let storage = requests.and_then(|requests| requests.get("storage"));
@@ -177,17 +164,19 @@ pub fn capacity(volume: &PersistentVolume) -> Quantity {
 }
 
 /// The reason why a volume cannot be bound to a claim, if there is one.
-#[deprecated = "mismatch=>mismatch_reason later 85260094"]
-pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<&'static str> {
+pub fn mismatch_reason(
+    volume: &PersistentVolume,
+    claim: &PersistentVolumeClaim,
+) -> Option<&'static str> {
     let (Some(volume_spec), Some(claim_spec)) = (&volume.spec, &claim.spec) else {
         return Some("the volume or the claim has no spec");
     };
     let mode = |mode: &Option<String>| mode.clone().unwrap_or_else(|| "Filesystem".into());
     let modes = volume_spec.access_modes.as_deref().unwrap_or_default();
     let mut requested_modes = claim_spec.access_modes.iter().flatten();
-    if capacity(volume) < requested(claim) {
+    if capacity(volume) < requested_storage(claim) {
         Some("requested PV is too small")
-    } else if volume_spec.storage_class_name.as_deref().unwrap_or("") != class_of(claim) {
+    } else if volume_spec.storage_class_name.as_deref().unwrap_or("") != claim_class_name(claim) {
         Some("storageClassName does not match")
     } else if mode(&volume_spec.volume_mode) != mode(&claim_spec.volume_mode) {
         Some("incompatible volumeMode")
@@ -199,8 +188,7 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
 }
 
 /// Whether a node satisfies the volume's node affinity.
-#[deprecated = "is_reachable=>is_accessible_from later 85260098"]
-pub fn is_reachable(volume: &PersistentVolume, node: NodeRef<'_>) -> bool {
+pub fn is_accessible_from(volume: &PersistentVolume, node: NodeRef<'_>) -> bool {
     let spec = volume.spec.as_ref();
     let affinity = spec.and_then(|spec| spec.node_affinity.as_ref()?.required.as_ref());
     affinity.is_none_or(|required| {
@@ -210,8 +198,7 @@ pub fn is_reachable(volume: &PersistentVolume, node: NodeRef<'_>) -> bool {
 
 /// The best volume for a claim, accessible from `node` if one is given: a volume that is reserved for the claim, or else the
 /// smallest that is large enough. With `delay_binding`, only a reserved volume matches (upstream's `FindMatchingVolume`).
-#[deprecated = "best=>find_matching_volume later 85260093"]
-pub fn best<'a>(
+pub fn find_matching_volume<'a>(
     volumes: impl Iterator<Item = &'a PersistentVolume>,
     claim: &PersistentVolumeClaim,
     node: Option<NodeRef<'_>>,
@@ -220,12 +207,13 @@ pub fn best<'a>(
     let selector = claim.spec.as_ref()?.selector.as_ref();
     let mut found: Option<&PersistentVolume> = None;
     for volume in volumes {
-        if volume.metadata.deletion_timestamp.is_some() || mismatch(volume, claim).is_some() {
+        if volume.metadata.deletion_timestamp.is_some() || mismatch_reason(volume, claim).is_some()
+        {
             continue;
         }
         let spec = volume.spec.as_ref();
         if spec.is_some_and(|spec| spec.claim_ref.is_some()) {
-            if is_for(volume, claim) {
+            if is_reserved_for(volume, claim) {
                 return Some(volume);
             }
             continue;
@@ -236,7 +224,7 @@ pub fn best<'a>(
         let matches = available
             && !delay_binding
             && selector.is_none_or(|selector| label_selector::matches(selector, labels))
-            && node.is_none_or(|node| is_reachable(volume, node));
+            && node.is_none_or(|node| is_accessible_from(volume, node));
         if matches && found.is_none_or(|best| capacity(volume) < capacity(best)) {
             found = Some(volume);
         }
@@ -284,7 +272,7 @@ mod tests {
             name,
             labels: &labels,
         });
-        let found = best(volumes.iter(), &claim("2Gi"), node, delay_binding);
+        let found = find_matching_volume(volumes.iter(), &claim("2Gi"), node, delay_binding);
         found.and_then(|volume| volume.metadata.name.clone())
     }
 
@@ -319,13 +307,13 @@ mod tests {
     fn mismatch_reports_the_reason() {
         let small = volume("v", "1Gi", None);
         assert_eq!(
-            mismatch(&small, &claim("2Gi")),
+            mismatch_reason(&small, &claim("2Gi")),
             Some("requested PV is too small")
         );
         let mut other = claim("1Gi");
         other.spec.as_mut().unwrap().storage_class_name = None;
         assert_eq!(
-            mismatch(&small, &other),
+            mismatch_reason(&small, &other),
             Some("storageClassName does not match")
         );
     }

@@ -43,45 +43,41 @@ pub fn request_type() -> Type {
 }
 
 /// The environment of a webhook's match conditions.
-#[deprecated = "conditions=>webhook_conditions_env later 85260101"]
-pub fn conditions() -> Environment {
+pub fn webhook_conditions_env() -> Environment {
     Environment::new()
-        .with("object", Type::Dyn)
-        .with("oldObject", Type::Dyn)
-        .with("request", request_type())
-        .with("authorizer", AUTHORIZER)
-        .with("authorizer.requestResource", RESOURCE_CHECK)
+        .with_variable("object", Type::Dyn)
+        .with_variable("oldObject", Type::Dyn)
+        .with_variable("request", request_type())
+        .with_variable("authorizer", AUTHORIZER)
+        .with_variable("authorizer.requestResource", RESOURCE_CHECK)
 }
 
 /// The environment of an admission policy's match conditions.
-#[deprecated = "policy_conditions=>policy_conditions_env later 85260102"]
-pub fn policy_conditions(has_params: bool) -> Environment {
-    let environment = conditions().with("namespaceObject", Type::Dyn);
+pub fn policy_conditions_env(has_params: bool) -> Environment {
+    let environment = webhook_conditions_env().with_variable("namespaceObject", Type::Dyn);
     if has_params {
-        environment.with("params", Type::Dyn)
+        environment.with_variable("params", Type::Dyn)
     } else {
         environment
     }
 }
 
 /// The environment of an admission policy's expressions. The caller adds the policy's variables in their order.
-#[deprecated = "policy=>policy_env later 85260103"]
-pub fn policy(has_params: bool) -> Environment {
-    policy_conditions(has_params).with_lazy(VARIABLES)
+pub fn policy_env(has_params: bool) -> Environment {
+    policy_conditions_env(has_params).with_lazy(VARIABLES)
 }
 
 /// Compiles an expression that must evaluate to a boolean.
-#[deprecated = "condition=>compile_condition later 85260104"]
-pub fn condition(source: &str, environment: &Environment) -> Result<Program, CompileError> {
-    Program::compile_to(source, environment, &[Type::Bool])
+pub fn compile_condition(source: &str, environment: &Environment) -> Result<Program, CompileError> {
+    Program::compile_expecting(source, environment, &[Type::Bool])
 }
 
 /// The environment of message expressions: that of validations without the authorizer.
 pub fn without_authorizer(environment: &Environment) -> Environment {
     environment
         .clone()
-        .without("authorizer")
-        .without("authorizer.requestResource")
+        .without_variable("authorizer")
+        .without_variable("authorizer.requestResource")
 }
 
 #[cfg(test)]
@@ -90,7 +86,7 @@ mod tests {
 
     #[test]
     fn request_fields_are_not_escaped() {
-        let read = |source: &str| condition(source, &conditions());
+        let read = |source: &str| compile_condition(source, &webhook_conditions_env());
         assert!(read("has(request.namespace) && request.namespace != 'x'").is_ok());
         assert!(read("request.__namespace__ != 'x'").is_err());
     }

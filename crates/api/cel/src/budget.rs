@@ -19,13 +19,12 @@ pub struct Budget {
 
 impl Default for Budget {
     fn default() -> Self {
-        Self::units(PER_CALL_UNITS)
+        Self::new(PER_CALL_UNITS)
     }
 }
 
 impl Budget {
-    #[deprecated = "units=>new later 85260108"]
-    pub const fn units(units: u64) -> Self {
+    pub const fn new(units: u64) -> Self {
         Self {
             remaining_tenths: units.saturating_mul(10),
         }
@@ -36,16 +35,14 @@ impl Budget {
     }
 
     /// A sub-budget of at most `units` for one expression. Pass it to `deduct` afterwards.
-    #[deprecated = "part=>sub_budget later 85260105"]
-    pub fn part(&self, units: u64) -> Self {
+    pub fn sub_budget(&self, units: u64) -> Self {
         Self {
             remaining_tenths: self.remaining_tenths.min(units.saturating_mul(10)),
         }
     }
 
     /// Deducts what a sub-budget of `units` has spent.
-    #[deprecated = "settle=>deduct later 85260106"]
-    pub fn settle(&mut self, units: u64, sub_budget: &Self) {
+    pub fn deduct(&mut self, units: u64, sub_budget: &Self) {
         let granted = self.remaining_tenths.min(units.saturating_mul(10));
         self.remaining_tenths -= granted - sub_budget.remaining_tenths.min(granted);
     }

@@ -19,15 +19,13 @@ impl Environment {
     }
 
     #[must_use]
-    #[deprecated = "with=>with_variable later 85260113"]
-    pub fn with(mut self, name: impl Into<String>, ty: Type) -> Self {
+    pub fn with_variable(mut self, name: impl Into<String>, ty: Type) -> Self {
         self.variables.insert(name.into(), ty);
         self
     }
 
     #[must_use]
-    #[deprecated = "without=>without_variable later 85260114"]
-    pub fn without(mut self, name: &str) -> Self {
+    pub fn without_variable(mut self, name: &str) -> Self {
         self.variables.remove(name);
         self
     }

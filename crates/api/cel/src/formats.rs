@@ -35,15 +35,15 @@ pub(super) static FORMATS: &[Format] = &[
     },
     Format {
         name: "dns1123LabelPrefix",
-        check: |text| names::label(text, true),
+        check: |text| names::name_is_dns_label(text, true),
     },
     Format {
         name: "dns1123SubdomainPrefix",
-        check: |text| names::subdomain(text, true),
+        check: |text| names::name_is_dns_subdomain(text, true),
     },
     Format {
         name: "dns1035LabelPrefix",
-        check: |text| names::label_1035(text, true),
+        check: |text| names::name_is_dns1035_label(text, true),
     },
     Format {
         name: "labelValue",

@@ -36,6 +36,6 @@ pub use cost::{ChildBounds, SizeBounds};
 pub use environment::Environment;
 pub use error::{CompileError, EvalError};
 pub use program::{Program, Variables};
-pub use schema_types::type_of;
-pub use types::{ListSemantics, Type, escaped};
+pub use schema_types::type_of_schema;
+pub use types::{ListSemantics, Type, escape_property};
 pub use value::Value;

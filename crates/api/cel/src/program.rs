@@ -46,8 +46,7 @@ impl Program {
     }
 
     /// Like [`Self::compile`], but requires the result to have one of these types.
-    #[deprecated = "compile_to=>compile_expecting later 85260116"]
-    pub fn compile_to(
+    pub fn compile_expecting(
         source: &str,
         environment: &Environment,
         results: &[Type],
@@ -68,8 +67,7 @@ impl Program {
     }
 
     /// The inferred result type, which may be `dyn`.
-    #[deprecated = "result=>result_type later 85260115"]
-    pub fn result(&self) -> &Type {
+    pub fn result_type(&self) -> &Type {
         &self.result
     }
 

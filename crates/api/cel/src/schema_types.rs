@@ -5,14 +5,13 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::schema::{Object, Schema};
 
-use super::types::{Field, ObjectType, Type, escaped};
+use super::types::{Field, ObjectType, Type, escape_property};
 
 /// Maximum nesting of structs. Anything deeper, as in a recursive kind, is `dyn`.
 const MAX_DEPTH: usize = 16;
 
 /// The CEL type of values with this schema.
-#[deprecated = "type_of=>type_of_schema later 85260124"]
-pub fn type_of(schema: &Schema) -> Type {
+pub fn type_of_schema(schema: &Schema) -> Type {
     TypeCache::default().convert(schema, 0)
 }
 
@@ -35,8 +34,8 @@ impl TypeCache {
             Schema::IntOrString
             | Schema::Any
             | Schema::Deduced
-            | Schema::Later(_)
-            | Schema::Either(_) => Type::Dyn,
+            | Schema::Recursive(_)
+            | Schema::RecursiveOrAny(_) => Type::Dyn,
         }
     }
 
@@ -50,7 +49,7 @@ impl TypeCache {
         let fields = object.fields.iter().filter_map(|(json, field)| {
             let value = self.convert(&field.schema, depth + 1);
             let json = json.to_string();
-            Some((escaped(&json)?, Field { json, value }))
+            Some((escape_property(&json)?, Field { json, value }))
         });
         let ty = Type::Object(Arc::new(ObjectType {
             name: object.name.to_string(),

@@ -16,14 +16,14 @@ fn environment() -> Environment {
             ("pause".to_owned(), Type::Duration),
             (
                 "tags".to_owned(),
-                Type::list_of(Type::String, ListSemantics::Set),
+                Type::list_with_semantics(Type::String, ListSemantics::Set),
             ),
             ("labels".to_owned(), Type::map(Type::String, Type::String)),
         ],
     );
     Environment::new()
-        .with("object", Type::Dyn)
-        .with("self", schema)
+        .with_variable("object", Type::Dyn)
+        .with_variable("self", schema)
 }
 
 fn object() -> Json {
@@ -45,8 +45,11 @@ fn evaluate(source: &str) -> Result<Json, String> {
     let program = Program::compile(source, &environment).map_err(|error| error.to_string())?;
     let (object, widget) = (object(), widget());
     let variables = Variables::new()
-        .with("object", Value::json(&object))
-        .with("self", Value::of(&widget, &environment.variables["self"]));
+        .with("object", Value::from_json(&object))
+        .with(
+            "self",
+            Value::from_typed_json(&widget, &environment.variables["self"]),
+        );
     let value = program.evaluate(&variables, &mut Budget::default());
     let value = value.map_err(|error| error.to_string())?;
     Ok(value.to_json().unwrap_or_else(|| json!(value.type_name())))
@@ -201,7 +204,8 @@ fn compile_errors_match_upstream() {
     let error = Program::compile("a ||\n b", &environment()).expect_err("two names");
     let positions: Vec<(usize, usize)> = error.issues.iter().map(|f| (f.line, f.column)).collect();
     assert_eq!(positions, [(1, 1), (2, 2)]);
-    let error = Program::compile_to("1 + 1", &environment(), &[Type::Bool]).expect_err("an int");
+    let error =
+        Program::compile_expecting("1 + 1", &environment(), &[Type::Bool]).expect_err("an int");
     assert_eq!(error.to_string(), "must evaluate to bool");
 }
 
@@ -232,7 +236,9 @@ fn runtime_errors_match_upstream() {
 fn expensive_expressions_exceed_the_budget() {
     let list = json!((0..1000).collect::<Vec<i32>>());
     let long = json!("a".repeat(100_000));
-    let environment = Environment::new().with("l", Type::Dyn).with("s", Type::Dyn);
+    let environment = Environment::new()
+        .with_variable("l", Type::Dyn)
+        .with_variable("s", Type::Dyn);
     for source in [
         "l.all(a, l.all(b, l.all(c, a + b + c >= 0)))",
         "l.map(a, l.map(b, l.map(c, c)))",
@@ -245,8 +251,8 @@ fn expensive_expressions_exceed_the_budget() {
     ] {
         let program = Program::compile(source, &environment).expect(source);
         let variables = Variables::new()
-            .with("l", Value::json(&list))
-            .with("s", Value::json(&long));
+            .with("l", Value::from_json(&list))
+            .with("s", Value::from_json(&long));
         let result = program.evaluate_bool(&variables, &mut Budget::default());
         assert_eq!(result, Err(EvalError::CostExceeded), "{source}");
     }
@@ -282,7 +288,7 @@ fn deeply_nested_values_are_errors() {
     for i in 0..20 {
         let program = Program::compile(&wrapped(&inner), &environment).expect("compiles");
         let name = format!("v{i}");
-        environment.add_lazy(&name, program.result().clone());
+        environment.add_lazy(&name, program.result_type().clone());
         inner = format!("variables.{name}");
         fields.push((name, program));
     }
@@ -334,17 +340,17 @@ fn sub_budgets_are_deducted_from_the_total() {
     let environment = Environment::new();
     let program =
         Program::compile("[1, 2, 3].map(x, x + 1) == [2, 3, 4]", &environment).expect("compiles");
-    let mut all = Budget::units(1000);
-    let mut part = all.part(500);
+    let mut all = Budget::new(1000);
+    let mut part = all.sub_budget(500);
     assert!(
         program
             .evaluate_bool(&Variables::new(), &mut part)
             .expect("is cheap")
     );
-    all.settle(500, &part);
+    all.deduct(500, &part);
     let spent = 1000 - all.remaining_units();
     assert!((20..60).contains(&spent), "{spent}");
-    let mut none = Budget::units(5);
+    let mut none = Budget::new(5);
     let expected_error = program.evaluate_bool(&Variables::new(), &mut none);
     assert_eq!(expected_error, Err(EvalError::CostExceeded));
 }
@@ -352,19 +358,19 @@ fn sub_budgets_are_deducted_from_the_total() {
 #[test]
 fn lazy_fields_are_evaluated_once_and_in_order() {
     let mut environment = Environment::new()
-        .with("n", Type::Int)
+        .with_variable("n", Type::Int)
         .with_lazy("variables");
     let mut fields = Vec::new();
     for (name, source) in [("a", "n + 1"), ("b", "variables.a * 2"), ("bad", "n / 0")] {
         let program = Program::compile(source, &environment).expect(source);
-        environment.add_lazy(name, program.result().clone());
+        environment.add_lazy(name, program.result_type().clone());
         fields.push((name.to_owned(), program));
     }
     let n = json!(1);
     let evaluated = |source: &str| {
         let program = Program::compile(source, &environment).map_err(|error| error.to_string())?;
         let variables = Variables::new()
-            .with("n", Value::of(&n, &Type::Int))
+            .with("n", Value::from_typed_json(&n, &Type::Int))
             .with_lazy("variables", &fields);
         let value = program.evaluate_bool(&variables, &mut Budget::default());
         value.map_err(|error| error.to_string())
@@ -391,7 +397,7 @@ fn depth_of_lazy_fields_is_limited() {
     for i in 0..300 {
         let program = Program::compile(&format!("{before} + 1"), &environment).expect("compiles");
         let name = format!("v{i}");
-        environment.add_lazy(&name, program.result().clone());
+        environment.add_lazy(&name, program.result_type().clone());
         before = format!("variables.{name}");
         fields.push((name, program));
     }
@@ -425,7 +431,7 @@ impl Authorizer for PodReader {
 
 #[test]
 fn authorizer_checks_are_decided_by_the_caller() {
-    let environment = Environment::new().with(
+    let environment = Environment::new().with_variable(
         "authorizer",
         Type::Opaque("kubernetes.authorization.Authorizer"),
     );

@@ -73,8 +73,7 @@ fn is_escaped(name: &str) -> bool {
 }
 
 /// Escapes a property name as a CEL identifier. Returns `None` if expressions cannot select the property.
-#[deprecated = "escaped=>escape_property later 85260125"]
-pub fn escaped(property: &str) -> Option<String> {
+pub fn escape_property(property: &str) -> Option<String> {
     if is_escaped(property) {
         return Some(format!("__{property}__"));
     }
@@ -115,11 +114,10 @@ impl Type {
     }
 
     pub fn list(element: Self) -> Self {
-        Self::list_of(element, ListSemantics::Atomic)
+        Self::list_with_semantics(element, ListSemantics::Atomic)
     }
 
-    #[deprecated = "list_of=>list_with_semantics later 85260126"]
-    pub fn list_of(element: Self, semantics: ListSemantics) -> Self {
+    pub fn list_with_semantics(element: Self, semantics: ListSemantics) -> Self {
         Self::List(Arc::new(ListType { element, semantics }))
     }
 
@@ -138,7 +136,7 @@ impl Type {
     ) -> Self {
         let fields = fields
             .into_iter()
-            .filter_map(|(json, value)| Some((escaped(&json)?, Field { json, value })));
+            .filter_map(|(json, value)| Some((escape_property(&json)?, Field { json, value })));
         Self::Object(Arc::new(ObjectType {
             name: name.into(),
             fields: fields.collect(),
@@ -162,7 +160,7 @@ impl Type {
         match self {
             Self::Optional(value) => value.escaped_field(field),
             Self::Object(object) if is_escaped(field) && !object.fields.contains_key(field) => {
-                escaped(field).filter(|name| object.fields.contains_key(name))
+                escape_property(field).filter(|name| object.fields.contains_key(name))
             }
             _ => None,
         }
@@ -261,7 +259,7 @@ mod tests {
             ("ünicode", None),
             ("1st", None),
         ] {
-            assert_eq!(escaped(property).as_deref(), name, "{property}");
+            assert_eq!(escape_property(property).as_deref(), name, "{property}");
         }
     }
 }

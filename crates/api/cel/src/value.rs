@@ -71,8 +71,7 @@ pub enum Map<'a> {
 }
 
 impl<'a> Value<'a> {
-    #[deprecated = "text=>string later 85260119"]
-    pub fn text(text: impl Into<Text<'a>>) -> Self {
+    pub fn string(text: impl Into<Text<'a>>) -> Self {
         Self::String(text.into())
     }
 
@@ -173,7 +172,9 @@ impl<'a> List<'a> {
             Self::Owned(elements) => elements.get(i).cloned(),
             Self::Json(elements, ty) => {
                 let ty = ty.map_or(&Type::Dyn, |ty| &ty.element);
-                elements.get(i).map(|element| Value::of(element, ty))
+                elements
+                    .get(i)
+                    .map(|element| Value::from_typed_json(element, ty))
             }
         }
     }
@@ -226,7 +227,9 @@ impl<'a> Map<'a> {
         };
         Ok(match self {
             Self::Owned(_) => None,
-            Self::Json(object, ty) => object.get(name.as_str()).map(|value| Value::of(value, ty)),
+            Self::Json(object, ty) => object
+                .get(name.as_str())
+                .map(|value| Value::from_typed_json(value, ty)),
             Self::Object(object, ty) => ty
                 .fields
                 .get(name.as_str())
@@ -239,14 +242,19 @@ impl<'a> Map<'a> {
             Self::Owned(entries) => entries.to_vec(),
             Self::Json(object, ty) => object
                 .iter()
-                .map(|(key, value)| (Value::text(key.as_str()), Value::of(value, ty)))
+                .map(|(key, value)| {
+                    (
+                        Value::string(key.as_str()),
+                        Value::from_typed_json(value, ty),
+                    )
+                })
                 .collect(),
             Self::Object(object, ty) => ty
                 .fields
                 .iter()
                 .filter_map(|(name, field)| {
                     let value = Value::field(object, field)?;
-                    Some((Value::text(name.as_str()), value))
+                    Some((Value::string(name.as_str()), value))
                 })
                 .collect(),
         }

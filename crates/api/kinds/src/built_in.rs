@@ -223,7 +223,7 @@ mod tests {
         for kind in KINDS {
             assert_eq!(kind.singular(), kind.kind().to_lowercase(), "{kind:?}");
             let empty = json!({"metadata": {"name": "x"}});
-            assert_eq!(kind.row(&empty, 0).len(), kind.n_columns(), "{kind:?}");
+            assert_eq!(kind.row(&empty, 0).len(), kind.column_count(), "{kind:?}");
             let fields: Vec<&str> = kind.fields(&empty).iter().map(|(name, _)| *name).collect();
             let selectable: Vec<&str> = kind
                 .selectable()

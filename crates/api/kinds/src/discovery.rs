@@ -26,7 +26,7 @@ pub fn verbs(kind: &Kind) -> Vec<&'static str> {
     if kind.review().is_some() {
         return vec!["create"];
     }
-    if kind.is_observed() {
+    if kind.is_virtual() {
         return vec!["get", "list"];
     }
     let has_delete_collection = !(kind.group().is_empty() && kind.plural() == "namespaces");
@@ -147,7 +147,7 @@ fn resources(kind: &Kind) -> Vec<Value> {
     if !kind.categories().is_empty() {
         resource["categories"] = json!(kind.categories());
     }
-    if kind.review().is_none() && !kind.is_observed() {
+    if kind.review().is_none() && !kind.is_virtual() {
         resource["storageVersionHash"] = storage_version_hash(kind).into();
     }
     let mut resources = vec![resource];

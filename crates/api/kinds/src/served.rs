@@ -7,7 +7,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
-use kontiki_scheme::custom::{Family, kinds_of, versions};
+use kontiki_scheme::custom::{CustomKinds, kinds_from_crd, versions};
 use kontiki_scheme::kind::Kind;
 use serde_json::Value;
 
@@ -16,17 +16,17 @@ use crate::built_in::KINDS;
 
 /// A snapshot of the served kinds. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct Kinds(Arc<CustomKinds>);
+pub struct Kinds(Arc<CustomIndex>);
 
 /// The kinds of CustomResourceDefinitions.
 #[derive(Default)]
-struct CustomKinds {
+struct CustomIndex {
     /// In discovery order.
     served: Vec<Kind>,
     /// The stored kind of each resource, served or not.
     by_resource: HashMap<Arc<str>, Kind>,
     /// The compiled kinds and their revision, by the name of the definition.
-    families: HashMap<Box<str>, (u64, Arc<Family>)>,
+    families: HashMap<Box<str>, (u64, Arc<CustomKinds>)>,
 }
 
 impl fmt::Debug for Kinds {
@@ -43,8 +43,7 @@ impl Kinds {
 
     /// The set for these definitions, each given as its name, its revision and a function that reads it. Returns the same
     /// snapshot if no definition changed.
-    #[deprecated = "with=>with_definitions later 592900113"]
-    pub fn with<'a, R: FnOnce() -> Option<Value>>(
+    pub fn with_definitions<'a, R: FnOnce() -> Option<Value>>(
         &self,
         definitions: impl IntoIterator<Item = (&'a str, u64, R)>,
     ) -> Self {
@@ -55,7 +54,7 @@ impl Kinds {
                 Some((_, family)) => Arc::clone(family),
                 None => {
                     has_changed = true;
-                    let family = read().map(|object| kinds_of(&object, revision));
+                    let family = read().map(|object| kinds_from_crd(&object, revision));
                     Arc::new(family.unwrap_or_default())
                 }
             };
@@ -64,7 +63,7 @@ impl Kinds {
         if !has_changed && families.len() == self.0.families.len() {
             return self.clone();
         }
-        Self(Arc::new(CustomKinds::new(families)))
+        Self(Arc::new(CustomIndex::new(families)))
     }
 
     /// All kinds in all served versions, in discovery order: the built-in ones, then the custom groups, each with its preferred
@@ -121,8 +120,8 @@ impl Kinds {
     }
 }
 
-impl CustomKinds {
-    fn new(families: HashMap<Box<str>, (u64, Arc<Family>)>) -> Self {
+impl CustomIndex {
+    fn new(families: HashMap<Box<str>, (u64, Arc<CustomKinds>)>) -> Self {
         let all = || families.values().map(|(_, family)| family);
         let mut served: Vec<Kind> = all().flat_map(|family| family.served.clone()).collect();
         served.sort_by(|a, b| {
@@ -173,7 +172,7 @@ mod tests {
             move || Some(value)
         };
         let empty = Kinds::built_in();
-        let both = empty.with([
+        let both = empty.with_definitions([
             ("as.x.example.com", 3, read(&a)),
             ("bs.x.example.com", 4, read(&b)),
         ]);
@@ -199,18 +198,18 @@ mod tests {
 
         let unread =
             || -> Option<Value> { panic!("an unchanged definition must not be read again") };
-        let same = both.with([
+        let same = both.with_definitions([
             ("as.x.example.com", 3, unread),
             ("bs.x.example.com", 4, unread),
         ]);
         assert!(same.is_same(&both));
-        let one = both.with([("as.x.example.com", 3, unread)]);
+        let one = both.with_definitions([("as.x.example.com", 3, unread)]);
         assert!(!one.is_same(&both) && one.by_resource("bs.x.example.com").is_none());
         let previous = both.by_path("x.example.com", "v1", "as").unwrap();
         assert!(
             one.by_path("x.example.com", "v1", "as")
                 .unwrap()
-                .is_same(previous)
+                .ptr_eq(previous)
         );
     }
 }

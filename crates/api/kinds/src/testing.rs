@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_scheme::admission::{Admission, Objects, Requester};
+use kontiki_scheme::admission::{AdmissionContext, ObjectReader, Requester};
 use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
@@ -102,8 +102,8 @@ impl FakeObjects {
         )
     }
 
-    pub(crate) fn admission(&self) -> Admission<'_> {
-        Admission {
+    pub(crate) fn admission(&self) -> AdmissionContext<'_> {
+        AdmissionContext {
             requester: Requester::default(),
             now: "2026-01-01T00:00:00Z",
             subresource: None,
@@ -112,10 +112,10 @@ impl FakeObjects {
     }
 }
 
-impl Objects for FakeObjects {
+impl ObjectReader for FakeObjects {
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.list(resource).into_iter().find(|object| {
-            let meta = kontiki_apimachinery::meta::Meta::of(object);
+            let meta = kontiki_apimachinery::meta::Meta::new(object);
             meta.name() == name && meta.namespace() == namespace
         })
     }

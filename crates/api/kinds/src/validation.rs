@@ -5,7 +5,7 @@
 //! though.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{Fields, decode, find, same};
+use kontiki_apimachinery::json::{Fields, decode, find, semantic_eq};
 use kontiki_scheme::kind::Kind;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -67,7 +67,7 @@ pub fn decode_old<T: DeserializeOwned + Default>(old: &Value, pointer: &str) -> 
 
 /// Reports `new` at `path` if it differs from `old`.
 pub fn validate_immutable(errors: &mut Errors, path: Path<'_>, new: &Value, old: &Value) {
-    if !same(new, old) {
+    if !semantic_eq(new, old) {
         errors.invalid(path, new.clone(), "field is immutable");
     }
 }
@@ -141,7 +141,7 @@ mod tests {
             &json!({"metadata": {"name": "web"}, "spec": {"ports": 7}}),
             0,
         );
-        assert_eq!(cells.len(), kind.n_columns());
+        assert_eq!(cells.len(), kind.column_count());
         assert_eq!(cells[..3], ["web", "<invalid>", "<invalid>"]);
     }
 }

@@ -127,8 +127,7 @@ impl Decision {
 
 impl Policy {
     /// Decodes and validates a policy. The error is a single line.
-    #[deprecated = "read=>from_json later 592900118"]
-    pub fn read(tree: Value) -> Result<Self, String> {
+    pub fn from_json(tree: Value) -> Result<Self, String> {
         let policy: Self = serde_json::from_value(tree).map_err(|error| error.to_string())?;
         let errors = validate::policy(&policy);
         if errors.is_empty() {

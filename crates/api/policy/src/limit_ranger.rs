@@ -10,9 +10,9 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::MAX_ERRORS;
-use kontiki_apimachinery::json::{Fields, decode, each, ensure, into_object, list};
+use kontiki_apimachinery::json::{Fields, decode, ensure_object, items_mut, list, object_mut};
 use kontiki_apimachinery::pod::totals;
-use kontiki_apimachinery::pod::totals::{Amounts, amounts};
+use kontiki_apimachinery::pod::totals::{Amounts, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::size::Size;
 use serde_json::Value;
@@ -53,12 +53,12 @@ pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
     let requests = defaults(|item| item.default_request.as_ref());
     let limits = defaults(|item| item.default.as_ref());
     let mut notes = Vec::new();
-    let spec = ensure(into_object(pod), "spec");
+    let spec = ensure_object(object_mut(pod), "spec");
     for (field, noun) in [
         ("containers", "container"),
         ("initContainers", "init container"),
     ] {
-        for container in each(spec, field) {
+        for container in items_mut(spec, field) {
             let name = container
                 .get("name")
                 .and_then(Value::as_str)
@@ -67,7 +67,7 @@ pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
             if requests.is_empty() && limits.is_empty() {
                 continue;
             }
-            let resources = ensure(container, "resources");
+            let resources = ensure_object(container, "resources");
             for (side, defaults) in [("requests", &requests), ("limits", &limits)] {
                 let set = add_missing(resources, side, defaults);
                 if !set.is_empty() {
@@ -78,7 +78,7 @@ pub fn set_defaults(pod: &mut Value, range: &LimitRange) {
         }
     }
     if !notes.is_empty() {
-        let annotations = ensure(ensure(into_object(pod), "metadata"), "annotations");
+        let annotations = ensure_object(ensure_object(object_mut(pod), "metadata"), "annotations");
         let note = format!("LimitRanger plugin set: {}", notes.join("; "));
         annotations.insert(ANNOTATION.to_owned(), note.into());
     }
@@ -89,7 +89,7 @@ fn add_missing(resources: &mut Fields, side: &str, defaults: &Fields) -> Vec<Str
     if defaults.is_empty() {
         return Vec::new();
     }
-    let amounts = ensure(resources, side);
+    let amounts = ensure_object(resources, side);
     let mut set = BTreeSet::new();
     for (name, amount) in defaults {
         if !amounts.contains_key(name) {
@@ -134,14 +134,14 @@ pub fn check_pod(pod: &Value, range: &LimitRange) -> Result<(), String> {
 pub fn check_claim(claim: &Value, range: &LimitRange) -> Result<(), String> {
     let resources: VolumeResourceRequirements = decode(claim.pointer("/spec/resources"))
         .map_err(|error| format!("failed to decode spec.resources: {error}"))?;
-    let requests = amounts(resources.requests.as_ref());
+    let requests = parse_list(resources.requests.as_ref());
     let mut violations = Violations::default();
     for item in items(range, CLAIM) {
         // Only the requests of a claim are checked; its limits have no effect.
-        for (name, min) in amounts(item.min.as_ref()) {
+        for (name, min) in parse_list(item.min.as_ref()) {
             violations.min(CLAIM, &name, min, requests.get(&name), None);
         }
-        for (name, max) in amounts(item.max.as_ref()) {
+        for (name, max) in parse_list(item.max.as_ref()) {
             let Some(request) = requests.get(&name) else {
                 violations.report(format!(
                     "maximum {name} usage per {CLAIM} is {max}.  No request is specified"
@@ -157,15 +157,15 @@ pub fn check_claim(claim: &Value, range: &LimitRange) -> Result<(), String> {
 fn container_resources(container: &Container) -> (Amounts, Amounts) {
     let resources = container.resources.as_ref();
     (
-        amounts(resources.and_then(|resources| resources.requests.as_ref())),
-        amounts(resources.and_then(|resources| resources.limits.as_ref())),
+        parse_list(resources.and_then(|resources| resources.requests.as_ref())),
+        parse_list(resources.and_then(|resources| resources.limits.as_ref())),
     )
 }
 
 fn pod_resources(spec: &PodSpec) -> (Amounts, Amounts) {
     (
-        totals::of(spec, |resources| resources.requests.as_ref()),
-        totals::of(spec, |resources| resources.limits.as_ref()),
+        totals::without_overhead(spec, |resources| resources.requests.as_ref()),
+        totals::without_overhead(spec, |resources| resources.limits.as_ref()),
     )
 }
 
@@ -199,13 +199,13 @@ impl Violations {
             return;
         }
         let kind = item.type_.as_str();
-        for (name, min) in amounts(item.min.as_ref()) {
+        for (name, min) in parse_list(item.min.as_ref()) {
             self.min(kind, &name, min, requests.get(&name), limits.get(&name));
         }
-        for (name, max) in amounts(item.max.as_ref()) {
+        for (name, max) in parse_list(item.max.as_ref()) {
             self.max(kind, &name, max, requests.get(&name), limits.get(&name));
         }
-        for (name, ratio) in amounts(item.max_limit_request_ratio.as_ref()) {
+        for (name, ratio) in parse_list(item.max_limit_request_ratio.as_ref()) {
             self.ratio(kind, &name, ratio, requests.get(&name), limits.get(&name));
         }
     }

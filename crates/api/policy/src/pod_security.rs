@@ -104,8 +104,7 @@ impl fmt::Display for Standard {
 impl Policy {
     /// Parses a namespace's labels, and returns the errors of invalid ones. An invalid level counts as `restricted` for
     /// `enforce`, and as `privileged` for `audit` and `warn`.
-    #[deprecated = "of_labels=>from_labels later 592900120"]
-    pub fn of_labels(namespace: &Value) -> (Self, Vec<FieldError>) {
+    pub fn from_labels(namespace: &Value) -> (Self, Vec<FieldError>) {
         let (mut policy, mut errors) = (Self::default(), Vec::new());
         let label = |name: &str| {
             let labels = namespace.pointer("/metadata/labels")?;
@@ -162,8 +161,7 @@ impl Policy {
 }
 
 /// The parts of a pod or pod template that the checks read.
-#[deprecated = "Checked=>PodView later 592900119"]
-pub struct Checked<'a> {
+pub struct PodView<'a> {
     pub annotations: &'a BTreeMap<String, String>,
     pub spec: &'a PodSpec,
 }
@@ -199,7 +197,7 @@ impl Violations {
     }
 }
 
-type CheckFn = fn(&Checked<'_>) -> Option<Violation>;
+type CheckFn = fn(&PodView<'_>) -> Option<Violation>;
 
 /// A check, with its implementation for each range of versions.
 struct Check {
@@ -221,7 +219,7 @@ impl Check {
 }
 
 /// Evaluates a pod against a standard. Returns `None` if it passes.
-pub fn evaluate(standard: Standard, pod: &Checked<'_>) -> Option<Violations> {
+pub fn evaluate(standard: Standard, pod: &PodView<'_>) -> Option<Violations> {
     let minor = standard.version.minor();
     let restricted: &[Check] = match standard.level {
         Level::Privileged => return None,

@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Service};
 use kontiki_apimachinery::json::decode;
-use kontiki_apimachinery::pod::totals::{Amounts, add, amounts};
+use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES};
-pub use names::{counted, matching_names};
+pub use names::{counted_resources, matching_names};
 use serde_json::Value;
 pub use usage::{is_charged, require_constrained_resources};
 
@@ -33,8 +33,7 @@ pub enum Subject<'a> {
 }
 
 /// The owned counterpart of [`Subject`].
-#[deprecated = "Owned=>OwnedSubject later 592900122"]
-pub enum Owned {
+pub enum OwnedSubject {
     Pod(Box<Pod>),
     Service(Box<Service>),
     Claim(Box<PersistentVolumeClaim>),
@@ -45,10 +44,9 @@ pub enum Owned {
     },
 }
 
-impl Owned {
+impl OwnedSubject {
     /// Decodes `object` as far as quotas need for its `resource`.
-    #[deprecated = "of=>decode later 592900123"]
-    pub fn of(resource: &str, object: &Value) -> Self {
+    pub fn decode(resource: &str, object: &Value) -> Self {
         let decoded = match resource {
             PODS => decode(Some(object)).map(Self::Pod),
             SERVICES => decode(Some(object)).map(Self::Service),
@@ -187,7 +185,7 @@ fn delta(change: &Change<'_>, now_ms: u64) -> Result<Amounts, String> {
     if let Some(old) = &change.old {
         for (name, amount) in old.usage(now_ms) {
             let left = delta.get(&name).copied().unwrap_or_default();
-            delta.insert(name, left.minus(amount));
+            delta.insert(name, left.saturating_sub(amount));
         }
     }
     Ok(delta)
@@ -203,7 +201,7 @@ fn check_fits(
     let is_exceeded = |resource: &String, increase: &Quantity| {
         let used = used.get(resource).copied().unwrap_or_default();
         let limit = hard.get(resource);
-        increase.sign() > 0 && limit.is_some_and(|limit| used.plus(*increase) > *limit)
+        increase.sign() > 0 && limit.is_some_and(|limit| used.saturating_add(*increase) > *limit)
     };
     let exceeded: BTreeSet<&String> = requested
         .iter()
@@ -235,7 +233,7 @@ fn check_fits(
 
 /// `status.hard`: the limits that the quota controller has observed.
 pub fn hard(quota: &ResourceQuota) -> Amounts {
-    amounts(
+    parse_list(
         quota
             .status
             .as_ref()
@@ -245,7 +243,7 @@ pub fn hard(quota: &ResourceQuota) -> Amounts {
 
 /// `status.used`. Resources that have not been counted yet are missing.
 pub fn used(quota: &ResourceQuota) -> Amounts {
-    amounts(
+    parse_list(
         quota
             .status
             .as_ref()

@@ -14,8 +14,7 @@ pub const ALL: &str = "*";
 
 /// The attributes of a request that rules are matched against.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[deprecated = "Ask=>RequestAttributes later 592900132"]
-pub struct Ask<'a> {
+pub struct RequestAttributes<'a> {
     /// `get`, `list`, `create` and so on, or the lower-case HTTP method of a non-resource request.
     pub verb: &'a str,
     pub group: &'a str,
@@ -29,7 +28,7 @@ pub struct Ask<'a> {
 }
 
 /// Whether a rule allows a request (upstream `RuleAllows`).
-pub fn allows(rule: &PolicyRule, request: &Ask<'_>) -> bool {
+pub fn allows(rule: &PolicyRule, request: &RequestAttributes<'_>) -> bool {
     if !has(&rule.verbs, request.verb) {
         return false;
     }
@@ -45,7 +44,7 @@ pub fn allows(rule: &PolicyRule, request: &Ask<'_>) -> bool {
     }
 }
 
-fn resource_matches(resources: &[String], request: &Ask<'_>) -> bool {
+fn resource_matches(resources: &[String], request: &RequestAttributes<'_>) -> bool {
     resources.iter().any(|pattern| {
         if pattern == ALL {
             return true;
@@ -143,7 +142,7 @@ pub(crate) mod tests {
             (&all, "escalate", "x", "y/z", "", true),
         ] {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-            let request = Ask {
+            let request = RequestAttributes {
                 verb,
                 group,
                 resource,
@@ -172,18 +171,18 @@ pub(crate) mod tests {
             ("post", "/api", false),
         ] {
             let path = Some(path);
-            let request = Ask {
+            let request = RequestAttributes {
                 verb,
                 path,
-                ..Ask::default()
+                ..RequestAttributes::default()
             };
             assert_eq!(allows(&urls, &request), allowed, "{request:?}");
         }
         let resources = rule(json!({"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}));
-        let request = Ask {
+        let request = RequestAttributes {
             verb: "get",
             path: Some("/metrics"),
-            ..Ask::default()
+            ..RequestAttributes::default()
         };
         assert!(!allows(&resources, &request));
     }

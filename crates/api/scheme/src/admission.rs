@@ -22,8 +22,7 @@ pub struct Requester<'a> {
 }
 
 /// Read access to the stored objects at one revision.
-#[deprecated = "Objects=>ObjectReader later 85260160"]
-pub trait Objects {
+pub trait ObjectReader {
     /// One object of a resource such as `ingressclasses.networking.k8s.io`.
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
     /// All objects of a resource, in all namespaces. For resources with few objects only.
@@ -32,14 +31,13 @@ pub trait Objects {
 
 /// The context of an admission hook.
 #[derive(Clone, Copy)]
-#[deprecated = "Admission=>AdmissionContext later 85260161"]
-pub struct Admission<'a> {
+pub struct AdmissionContext<'a> {
     /// The user; the name is empty for the system itself.
     pub requester: Requester<'a>,
     /// The current time, in RFC 3339.
     pub now: &'a str,
     pub subresource: Option<Subresource>,
-    pub objects: &'a dyn Objects,
+    pub objects: &'a dyn ObjectReader,
 }
 
 /// Admission has rejected the request (403), for this reason.

@@ -38,18 +38,17 @@ mod validate;
 pub mod versions;
 
 use columns::PrinterColumn;
-pub use default::default_by;
-pub use definition::{Definition, Family, kinds_of};
-pub use naming::{Conditions, conditions_of, set_terminating};
+pub use default::apply_defaults;
+pub use definition::{CustomKinds, Definition, kinds_from_crd};
+pub use naming::{CrdStatus, compute_status, set_terminating};
 pub use openapi::schema_name;
 pub use prune::prune;
 use rules::Rules;
 use scale::ScalePaths;
 use structural::Structural;
-pub use validate::{MAX_STEPS, validate_by};
+pub use validate::{MAX_STEPS, validate_value};
 
-#[deprecated = "DEFINITIONS=>CRD_RESOURCE later 85260162"]
-pub const DEFINITIONS: &str = kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
+pub const CRD_RESOURCE: &str = kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
 /// The finalizer that keeps a CRD until its custom resources are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
@@ -119,7 +118,7 @@ impl CustomKind {
     /// Fills in the defaults, or none of them if they are too large. Writes report that by `check_defaults`. Reads do not, so
     /// that an object stays readable when its definition gains a large default.
     pub(crate) fn default(&self, object: &mut Value) {
-        let _ = default_by(&self.structural, object, &mut Budget::for_defaults());
+        let _ = apply_defaults(&self.structural, object, &mut Budget::for_defaults());
     }
 
     pub(crate) fn check_defaults(&self, object: &Value) -> Result<(), TooLarge> {
@@ -135,14 +134,14 @@ impl CustomKind {
         }
         let counts = |(field, _): &(&String, &Value)| counted(field);
         if !fields(new).filter(counts).eq(fields(old).filter(counts)) {
-            let generation = Meta::of(old).generation() + 1;
+            let generation = Meta::new(old).generation() + 1;
             meta::metadata_mut(new).insert("generation".to_owned(), generation.into());
         }
     }
 
     /// Validates everything except the object's metadata.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = validate_by(&self.structural, new, old, &mut { MAX_STEPS });
+        let mut errors = validate_value(&self.structural, new, old, &mut { MAX_STEPS });
         if let Some(scale) = &self.scale {
             errors.extend(scale.validate(new));
         }

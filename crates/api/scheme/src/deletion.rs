@@ -2,7 +2,7 @@
 //!
 //! The API server and the controllers share these rules.
 
-use kontiki_apimachinery::meta::{FOREGROUND, Meta, ORPHAN, metadata_mut};
+use kontiki_apimachinery::meta::{FOREGROUND_FINALIZER, Meta, ORPHAN_FINALIZER, metadata_mut};
 use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::time;
 use kontiki_base::resources::NAMESPACES;
@@ -46,12 +46,12 @@ impl Propagation {
 /// Stores the propagation as a finalizer, which the garbage collector removes.
 pub fn set_propagation(object: &mut Value, propagation: Propagation) {
     let finalizer = match propagation {
-        Propagation::Orphan => Some(ORPHAN),
-        Propagation::Foreground => Some(FOREGROUND),
+        Propagation::Orphan => Some(ORPHAN_FINALIZER),
+        Propagation::Foreground => Some(FOREGROUND_FINALIZER),
         Propagation::Background => None,
     };
-    let mut finalizers = Meta::of(object).finalizers();
-    finalizers.retain(|name| *name != ORPHAN && *name != FOREGROUND);
+    let mut finalizers = Meta::new(object).finalizers();
+    finalizers.retain(|name| *name != ORPHAN_FINALIZER && *name != FOREGROUND_FINALIZER);
     finalizers.extend(finalizer);
     let finalizers = (!finalizers.is_empty()).then(|| json!(finalizers));
     let metadata = metadata_mut(object);
@@ -63,14 +63,13 @@ pub fn set_propagation(object: &mut Value, propagation: Propagation) {
 
 /// Marks an object as being deleted (upstream's `rest.BeforeDelete`). If it is marked already, this can only shorten the grace
 /// period, and only if `grace_seconds` is given.
-#[deprecated = "mark=>mark_deleted later 85260205"]
-pub fn mark(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms: u64) {
+pub fn mark_deleted(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms: u64) {
     let grace = if kind.graceful_delete() {
         pod_grace(object, grace_seconds)
     } else {
         0
     };
-    let meta = Meta::of(object);
+    let meta = Meta::new(object);
     if meta.is_deleting() {
         let pending = pending_grace(meta);
         if kind.graceful_delete() && grace_seconds.is_some() && grace < pending {
@@ -82,8 +81,8 @@ pub fn mark(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms:
     }
     set_deletion_timestamp(object, now_ms, grace);
     kind.prepare_delete(object, &time::rfc3339(now_ms));
-    let generation = Meta::of(object).generation();
-    if kind.counts_generation() && generation > 0 {
+    let generation = Meta::new(object).generation();
+    if kind.has_generation() && generation > 0 {
         metadata_mut(object).insert("generation".into(), json!(generation + 1));
     }
     if &**kind.resource() == NAMESPACES {
@@ -92,9 +91,8 @@ pub fn mark(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>, now_ms:
 }
 
 /// Whether a marked object can be removed: it has no grace period and no finalizers left.
-#[deprecated = "is_finished=>is_finalized later 85260206"]
-pub fn is_finished(object: &Value) -> bool {
-    let meta = Meta::of(object);
+pub fn is_finalized(object: &Value) -> bool {
+    let meta = Meta::new(object);
     let namespace_finalizers = || {
         let finalizers = object["spec"]["finalizers"].as_array();
         object["kind"] == "Namespace" && finalizers.is_some_and(|list| !list.is_empty())

@@ -12,8 +12,8 @@ use kontiki_apimachinery::{meta, pattern, schema};
 use kontiki_base::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{Admission, Denied};
-use crate::custom::{CustomKind, DEFINITIONS};
+use crate::admission::{AdmissionContext, Denied};
+use crate::custom::{CRD_RESOURCE, CustomKind};
 
 mod built_in;
 mod cache;
@@ -113,8 +113,7 @@ impl Subresource {
     }
 
     /// Parses the last segment of a URL.
-    #[deprecated = "by_name=>from_name later 85260138"]
-    pub fn by_name(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|subresource| subresource.name() == name)
@@ -137,8 +136,7 @@ impl Subresource {
     }
 
     /// Whether it connects the client with a node rather than read or write an object (upstream's `Connecter`).
-    #[deprecated = "connects=>is_connect later 85260137"]
-    pub const fn connects(self) -> bool {
+    pub const fn is_connect(self) -> bool {
         matches!(
             self,
             Self::Exec | Self::Attach | Self::PortForward | Self::Proxy
@@ -150,16 +148,11 @@ impl Subresource {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Review {
     Token,
-    #[deprecated = "Myself=>SelfSubject later 85260132"]
-    Myself,
-    #[deprecated = "Access=>SubjectAccess later 85260133"]
-    Access,
-    #[deprecated = "LocalAccess=>LocalSubjectAccess later 85260134"]
-    LocalAccess,
-    #[deprecated = "SelfAccess=>SelfSubjectAccess later 85260135"]
-    SelfAccess,
-    #[deprecated = "SelfRules=>SelfSubjectRules later 85260136"]
-    SelfRules,
+    SelfSubject,
+    SubjectAccess,
+    LocalSubjectAccess,
+    SelfSubjectAccess,
+    SelfSubjectRules,
     /// `Binding`, which assigns a pod to a node.
     Binding,
 }
@@ -238,13 +231,12 @@ impl Column {
 }
 
 impl Kind {
-    #[deprecated = "has=>has_subresource later 85260143"]
-    pub fn has(&self, subresource: Subresource) -> bool {
+    pub fn has_subresource(&self, subresource: Subresource) -> bool {
         self.subresources().contains(&subresource)
     }
 
     pub fn has_status(&self) -> bool {
-        self.has(Subresource::Status)
+        self.has_subresource(Subresource::Status)
     }
 
     /// Fills in defaults. Call after `schema::check`; use `try_default` for an object that a client sent.
@@ -257,8 +249,7 @@ impl Kind {
     }
 
     /// Checks types, prunes unknown fields and returns their paths. Fails with the decoder's message if a type is wrong.
-    #[deprecated = "check=>prune later 85260128"]
-    pub fn check(&self, object: &mut Value) -> Result<Vec<String>, String> {
+    pub fn prune(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
             Self::BuiltIn(_) => schema::check(self.schema(), object).map(|checked| checked.unknown),
             Self::Custom(kind) => kind.prune(object),
@@ -267,8 +258,7 @@ impl Kind {
     }
 
     /// Like `prune`, but for an applied configuration: zero values are kept, because they reset existing values.
-    #[deprecated = "check_applied=>prune_applied later 85260129"]
-    pub fn check_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
+    pub fn prune_applied(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
             Self::BuiltIn(_) => {
                 schema::check_applied(self.schema(), object).map(|checked| checked.unknown)
@@ -280,11 +270,10 @@ impl Kind {
 
     /// Normalizes an object like one that a client has sent: without zero values, and with canonical quantities. Controllers and
     /// server-side apply need this so that a different spelling does not count as a change.
-    #[deprecated = "renew=>canonicalize later 85260131"]
-    pub fn renew(&self, object: &mut Value) {
+    pub fn canonicalize(&self, object: &mut Value) {
         if let Self::BuiltIn(_) = self {
             // An invalid object is not changed here. If a client sends it, validation reports the error.
-            let _ = self.check(object);
+            let _ = self.prune(object);
         }
     }
 
@@ -293,7 +282,7 @@ impl Kind {
         &self,
         new: &mut Value,
         old: Option<&Value>,
-        admission: &Admission<'_>,
+        admission: &AdmissionContext<'_>,
     ) -> Result<(), Denied> {
         (self.hooks().admit)(new, old, admission)
     }
@@ -309,7 +298,7 @@ impl Kind {
         if initializes_status && let Some(fields) = object.as_object_mut() {
             fields.remove("status");
         }
-        meta::prepare_create(object, self.counts_generation());
+        meta::prepare_create(object, self.has_generation());
         (self.hooks().prepare_create)(object);
         // Scripts read the status of an object right after creating it, before any controller has written one.
         if initializes_status
@@ -317,7 +306,7 @@ impl Kind {
             && object["status"].is_null()
             && let Some(status) = self.stored().schema().field("status")
         {
-            object["status"] = status.unset();
+            object["status"] = status.zero_value();
         }
     }
 
@@ -328,14 +317,13 @@ impl Kind {
         }
         meta::prepare_update(new, old);
         (self.hooks().prepare_update)(new, old);
-        self.count_generation(new, old);
+        self.update_generation(new, old);
     }
 
     /// Increments the generation if the desired state has changed, for kinds that have one.
-    #[deprecated = "count_generation=>update_generation later 85260139"]
-    pub fn count_generation(&self, new: &mut Value, old: &Value) {
+    pub fn update_generation(&self, new: &mut Value, old: &Value) {
         match self {
-            Self::BuiltIn(kind) if kind.counts_generation => meta::count_generation(new, old),
+            Self::BuiltIn(kind) if kind.has_generation => meta::update_generation(new, old),
             Self::BuiltIn(_) => {}
             Self::Custom(kind) => kind.update_generation(new, old),
         }
@@ -349,7 +337,7 @@ impl Kind {
     const fn status_metadata(&self) -> StatusMetadata {
         match self {
             Self::BuiltIn(kind) => kind.status_metadata,
-            Self::Custom(_) => StatusMetadata::Kept,
+            Self::Custom(_) => StatusMetadata::Unchanged,
         }
     }
 
@@ -367,12 +355,11 @@ impl Kind {
 
     /// Before an update of a subresource that covers a part of the spec, such as `resize`: restores everything else, except for
     /// the managed fields.
-    #[deprecated = "prepare_part=>prepare_subresource later 85260140"]
-    pub fn prepare_part(&self, part: Subresource, new: &mut Value, old: &Value) {
-        meta::prepare_part(new, old, |kept, sent| {
-            (self.hooks().prepare_part)(part, kept, sent);
+    pub fn prepare_subresource(&self, part: Subresource, new: &mut Value, old: &Value) {
+        meta::prepare_subresource(new, old, |kept, sent| {
+            (self.hooks().prepare_subresource)(part, kept, sent);
         });
-        self.count_generation(new, old);
+        self.update_generation(new, old);
     }
 
     /// Before an update of the finalize subresource: restores everything except `spec.finalizers`.
@@ -396,7 +383,7 @@ impl Kind {
                 // field.
                 let differs_only_in_form = |old: &Value| {
                     let mut canonical = old.clone();
-                    self.stored().renew(&mut canonical);
+                    self.stored().canonicalize(&mut canonical);
                     canonical != *old && validate(new, Some(&canonical)).is_empty()
                 };
                 if !kind_errors.is_empty() && !old.is_some_and(differs_only_in_form) {
@@ -411,16 +398,15 @@ impl Kind {
     fn validate_new_metadata(&self, new: &Value) -> Vec<FieldError> {
         let mut errors = meta::validate(new, self.namespaced(), self.name_rule());
         // The cleanup finalizer of CRDs has no path.
-        if matches!(self, Self::BuiltIn(_)) && &**self.resource() != DEFINITIONS {
+        if matches!(self, Self::BuiltIn(_)) && &**self.resource() != CRD_RESOURCE {
             errors.extend(meta::validate_finalizer_domains(new));
         }
         errors
     }
 
     /// Validates a new object, including the metadata. Also returns warnings in addition to those of [`Self::warnings`].
-    #[deprecated = "examine=>validate_create later 85260130"]
-    pub fn examine(&self, new: &Value) -> (Vec<FieldError>, Vec<String>) {
-        let Some(examine) = self.hooks().examine else {
+    pub fn validate_create(&self, new: &Value) -> (Vec<FieldError>, Vec<String>) {
+        let Some(examine) = self.hooks().validate_create else {
             return (self.validate(new, None), Vec::new());
         };
         let mut errors = self.validate_new_metadata(new);
@@ -440,10 +426,14 @@ impl Kind {
     }
 
     /// Validates an update of a part of the spec, including the metadata.
-    #[deprecated = "validate_part=>validate_subresource later 85260141"]
-    pub fn validate_part(&self, part: Subresource, new: &Value, old: &Value) -> Vec<FieldError> {
+    pub fn validate_subresource(
+        &self,
+        part: Subresource,
+        new: &Value,
+        old: &Value,
+    ) -> Vec<FieldError> {
         let mut errors = meta::validate_update(new, old);
-        errors.extend((self.hooks().validate_part)(part, new, old));
+        errors.extend((self.hooks().validate_subresource)(part, new, old));
         errors
     }
 
@@ -472,7 +462,7 @@ impl Kind {
             self.to_stored(&mut stored);
             self.stored().built_in_row(&stored, now_unix_ms)
         };
-        debug_assert_eq!(cells.len(), self.n_columns(), "{self:?} columns");
+        debug_assert_eq!(cells.len(), self.column_count(), "{self:?} columns");
         cells
     }
 
@@ -527,7 +517,7 @@ impl Kind {
 
     /// The `Invalid` response for the validation errors of `object`.
     pub fn invalid(&self, object: &Value, errors: &[FieldError]) -> Status {
-        let meta = Meta::of(object);
+        let meta = Meta::new(object);
         let name = if meta.name().is_empty() {
             meta.generate_name()
         } else {
@@ -537,8 +527,7 @@ impl Kind {
         invalid_status(self.group(), self.kind(), name, &errors)
     }
     /// Whether both handles refer to the same instance. Unlike `==`, this distinguishes revisions of a CRD.
-    #[deprecated = "is_same=>ptr_eq later 85260142"]
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub fn ptr_eq(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::BuiltIn(a), Self::BuiltIn(b)) => std::ptr::eq(*a, *b),
             (Self::Custom(a), Self::Custom(b)) => Arc::ptr_eq(a, b),

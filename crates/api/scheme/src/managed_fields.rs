@@ -24,8 +24,8 @@ mod versions;
 mod walk;
 mod writer;
 
-pub use duplicates::repeated;
-pub use managed::equal_but_times;
+pub use duplicates::duplicate_keys;
+pub use managed::equal_ignoring_timestamps;
 pub use shape::Shape;
-pub use versions::Convert;
-pub use writer::Writer;
+pub use versions::Converter;
+pub use writer::FieldManager;

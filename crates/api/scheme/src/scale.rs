@@ -34,7 +34,7 @@ pub fn scale_of(object: &Value) -> Value {
 
 /// A `Scale` with the metadata of its workload and nothing else.
 pub(crate) fn bare(object: &Value) -> Value {
-    let meta = Meta::of(object);
+    let meta = Meta::new(object);
     let mut scale = json!({
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",
@@ -76,7 +76,7 @@ pub(crate) fn prepare_apply(object: &mut Value, scale: &Value) -> Result<i64, Ve
         let detail = "must be greater than or equal to 0";
         return Err(vec![FieldError::invalid("spec.replicas", replicas, detail)]);
     }
-    let version = Meta::of(scale).resource_version();
+    let version = Meta::new(scale).resource_version();
     if !version.is_empty() {
         metadata_mut(object).insert("resourceVersion".to_owned(), version.into());
     }

@@ -68,11 +68,11 @@ fn partial_metadata(mut object: Value) -> Value {
 }
 
 pub fn name(object: &Value) -> Value {
-    Meta::of(object).name().into()
+    Meta::new(object).name().into()
 }
 
 pub fn age(object: &Value, now_unix_ms: u64) -> Value {
-    time::age(Meta::of(object).get("creationTimestamp"), now_unix_ms).into()
+    time::age(Meta::new(object).get("creationTimestamp"), now_unix_ms).into()
 }
 
 /// The cell for the string at a JSON pointer, or `otherwise` if it is absent or empty.

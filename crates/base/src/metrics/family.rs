@@ -33,8 +33,7 @@ impl<M: EncodeMetric> Family<M> {
     }
 
     /// Returns the series with these label values. The lookup locks and allocates, so hot paths should keep the result.
-    #[deprecated = "with=>with_labels later 355980010"]
-    pub fn with(&self, values: &[&str]) -> Arc<M> {
+    pub fn with_labels(&self, values: &[&str]) -> Arc<M> {
         debug_assert_eq!(values.len(), self.label_names.len());
         let values = values.iter().map(|value| (*value).to_owned());
         let mut labels: Labels = self.label_names.iter().copied().zip(values).collect();
@@ -49,8 +48,7 @@ impl<M: EncodeMetric> Family<M> {
     }
 
     /// Removes the series to which no caller holds a reference.
-    #[deprecated = "forget_unused=>remove_unused later 355980011"]
-    pub fn forget_unused(&self) {
+    pub fn remove_unused(&self) {
         self.series
             .lock()
             .retain(|_, series| Arc::strong_count(series) > 1);
@@ -82,14 +80,14 @@ mod tests {
     #[test]
     fn series_beyond_the_limit_share_one_value() {
         let family = Family::new(&["level", "schema"], Metric::counter);
-        let kept = family.with(&["a", "b"]);
+        let kept = family.with_labels(&["a", "b"]);
         kept.add(2);
-        family.with(&["c", "d"]).inc();
-        family.forget_unused();
+        family.with_labels(&["c", "d"]).inc();
+        family.remove_unused();
         for number in 0..MAX_SERIES + 5 {
-            family.with(&["n", &number.to_string()]).inc();
+            family.with_labels(&["n", &number.to_string()]).inc();
         }
-        assert_eq!(family.with(&["n", "another"]).get(), 6);
+        assert_eq!(family.with_labels(&["n", "another"]).get(), 6);
         assert_eq!(kept.get(), 2);
     }
 }

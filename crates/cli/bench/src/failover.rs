@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
 use kontiki_client::{grpc, kubeconfig};
 use kontiki_local::layout::Layout;
@@ -37,7 +37,7 @@ pub const BENCH: Bench = Bench::new("failover", 20, |load| Box::pin(run_bench(lo
 struct Cluster {
     layout: Layout,
     settings: Settings,
-    client_config: Access,
+    client_config: ClientConfig,
 }
 
 /// A probe connection, and the name of the ConfigMap that it writes.
@@ -84,7 +84,7 @@ impl Cluster {
         Process::new(&self.layout, &Settings::server_name(id as u32))
     }
 
-    fn client_config(&self, id: u64) -> Access {
+    fn client_config(&self, id: u64) -> ClientConfig {
         let (api, _) = self.settings.server_ports[id as usize - 1];
         self.client_config.at(&loopback(api).to_string())
     }

@@ -39,7 +39,7 @@ pub struct Health {
 
 pub async fn sample(client: &Client) -> Result<Nodes> {
     let mut nodes = Nodes::default();
-    let api = ApiClient::new(client.access())?;
+    let api = ApiClient::new(client.config())?;
     api.list("/api/v1/nodes", |node| nodes.record_node(node))
         .await?;
     let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";

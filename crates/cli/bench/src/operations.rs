@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow, bail};
 use bytes::Bytes;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_client::https::{Answer, Client, Connection, Http2Connection};
+use kontiki_client::https::{Client, Connection, Http2Connection, Response};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -162,7 +162,7 @@ impl Worker {
         Ok(Self { client, connection })
     }
 
-    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Answer> {
+    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Response> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
             None => self.client.connect().await?,
@@ -174,7 +174,7 @@ impl Worker {
 }
 
 impl Outcome {
-    fn record(&mut self, idx: usize, due: Instant, response: Result<Answer>) {
+    fn record(&mut self, idx: usize, due: Instant, response: Result<Response>) {
         let elapsed = due.elapsed();
         let is_accepted = response.and_then(|response| match response.code {
             TOO_MANY_REQUESTS => Ok(false),
@@ -242,7 +242,7 @@ mod tests {
     fn throttling_is_counted_apart_from_failures() {
         let response = |code| {
             let body = Bytes::from_static(br#"{"message":"no"}"#);
-            Ok(Answer { code, body })
+            Ok(Response { code, body })
         };
         let (mut outcome, now) = (Outcome::default(), Instant::now());
         let responses = [

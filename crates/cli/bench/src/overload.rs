@@ -114,7 +114,7 @@ async fn account(load: &BenchParams) -> Result<Client> {
     let token = token
         .as_str()
         .context("the TokenRequest returned no token")?;
-    let client = Client::new(load.client.access().with_token(token))?;
+    let client = Client::new(load.client.config().with_token(token))?;
     // The new account and its binding take a moment to become effective.
     let mut connection = client.connect().await?;
     let path = format!("/api/v1/{namespace_path}/pods?dryRun=All");

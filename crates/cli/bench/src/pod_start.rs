@@ -11,7 +11,7 @@ use futures::future::try_join_all;
 use kontiki_client::https::Lines;
 use kontiki_local::docker;
 use kontiki_runtime::docker::Docker;
-use kontiki_runtime::images::{PAUSE_IMAGE, SAMPLE_REPOSITORY, build_pause, whole};
+use kontiki_runtime::images::{PAUSE_IMAGE, SAMPLE_REPOSITORY, archive_stream, build_pause};
 use kontiki_runtime::{ContainerSpec, Namespace, Runtime as _};
 use serde_json::{Value, json};
 use tokio::time::Instant;
@@ -127,7 +127,7 @@ async fn engine(load: &BenchParams) -> Result<StartTimes> {
     docker::check(&host).await?;
     let engine = Docker::new(host.trim_start_matches("unix://"));
     if engine.image(PAUSE_IMAGE).await?.is_none() {
-        engine.load(whole(build_pause())).await?;
+        engine.load(archive_stream(build_pause())).await?;
     }
     let mut times = StartTimes::default();
     for round in 0..load.count.div_ceil(load.connections) {

@@ -23,7 +23,7 @@ fn measure(processes: &Processes, count: usize) -> Result<Results> {
     for case in CASES {
         let mut run = case.prepare(NODES, EXISTING_PODS, count)?;
         let (meter, started) = (processes.meter(), Instant::now());
-        let n_bound = run.go();
+        let n_bound = run.schedule_all();
         let per_second = n_bound as f64 / started.elapsed().as_secs_f64();
         let decisions = vec![("nodes", NODES as f64), ("perSecond", per_second)];
         let case_results = meter.finish(n_bound).with("decisions", decisions);

@@ -25,7 +25,7 @@ const RATE: u32 = 200;
 const ROUND: Duration = Duration::from_secs(1);
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
-    let client_config = load.client.access();
+    let client_config = load.client.config();
     let mut cluster = grpc::cluster(client_config).await?;
     let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
     let servers = status

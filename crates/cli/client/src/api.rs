@@ -10,8 +10,8 @@ use http::{HeaderName, HeaderValue};
 use kube_client::client::Body;
 use serde_json::Value;
 
-use crate::config::{Access, sanitize};
-use crate::https::{self, Answer};
+use crate::config::{ClientConfig, sanitize};
+use crate::https::{self, Response};
 
 /// The `limit` of each page of a list.
 const PAGE_SIZE: usize = 500;
@@ -19,18 +19,18 @@ const PAGE_SIZE: usize = 500;
 /// A client of one API server, with a connection pool.
 pub struct ApiClient {
     inner: kube_client::Client,
-    config: Access,
+    config: ClientConfig,
 }
 
 impl ApiClient {
-    pub fn new(config: &Access) -> Result<Self> {
+    pub fn new(config: &ClientConfig) -> Result<Self> {
         Ok(Self {
             inner: config.to_kube()?.try_into().map_err(sanitize)?,
             config: config.clone(),
         })
     }
 
-    pub async fn get(&self, path: &str) -> Result<Answer> {
+    pub async fn get(&self, path: &str) -> Result<Response> {
         self.send_with("GET", path, &[], Bytes::new()).await
     }
 
@@ -41,7 +41,7 @@ impl ApiClient {
         path: &str,
         headers: &[(HeaderName, &'static str)],
         body: Bytes,
-    ) -> Result<Answer> {
+    ) -> Result<Response> {
         let mut request = https::request(&self.config, method, path.to_owned(), Body::from(body))?;
         for (name, value) in headers {
             let value = HeaderValue::from_static(value);
@@ -73,7 +73,7 @@ impl ApiClient {
         &self,
         path: &str,
         content: impl Stream<Item = io::Result<Bytes>> + Send + 'static,
-    ) -> Result<Answer> {
+    ) -> Result<Response> {
         let client = https::Client::new(self.config.clone())?;
         client.upload(path, content).await
     }

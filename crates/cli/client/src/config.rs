@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Request, Uri};
 use kontiki_base::limits::HANDSHAKE_TIMEOUT;
-use kontiki_pki::Pair;
+use kontiki_pki::CertKeyPair;
 use kube_client::client::middleware::AuthLayer;
 use kube_client::client::{AuthError, ConfigExt as _};
 use kube_client::config::ExecConfig;
@@ -25,14 +25,13 @@ pub const MALFORMED_TOKEN_PANIC: &str = "token is not valid header";
 
 /// The address of an API server, how to verify it, and the client's credentials.
 #[derive(Debug, Clone)]
-#[deprecated = "Access=>ClientConfig later 2"]
-pub struct Access {
+pub struct ClientConfig {
     /// `https://host:port`, optionally followed by a path.
     pub server: String,
     /// The authorities that may have signed the server's certificate. If empty, the system's roots are used.
     pub ca_pem: String,
     /// The client certificate.
-    pub identity: Option<Pair>,
+    pub identity: Option<CertKeyPair>,
     /// The bearer token.
     pub token: Option<String>,
     pub options: ConnectOptions,
@@ -63,7 +62,7 @@ impl fmt::Debug for Plugin {
     }
 }
 
-impl Access {
+impl ClientConfig {
     /// `host:port` of the server.
     pub fn endpoint(&self) -> &str {
         let address = self.server.trim_start_matches("https://");

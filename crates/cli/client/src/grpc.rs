@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use http::{HeaderMap, Uri};
 use hyper_util::rt::TokioIo;
-use kontiki_pki::Pair;
+use kontiki_pki::CertKeyPair;
 use kontiki_proto::cluster::backup_service_client::BackupServiceClient;
 use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
 use tonic::metadata::MetadataMap;
@@ -15,7 +15,7 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Identity};
 use tonic::{Request, Response, Status};
 
-use crate::config::Access;
+use crate::config::ClientConfig;
 use crate::transport;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -27,7 +27,7 @@ pub type AuthorizedChannel = InterceptedService<Channel, AuthHeaders>;
 pub type Cluster = ClusterServiceClient<AuthorizedChannel>;
 
 /// Opens a channel to an API server. It presents the client certificate, but no token.
-pub async fn channel(config: &Access) -> Result<Channel> {
+pub async fn channel(config: &ClientConfig) -> Result<Channel> {
     let mut tls = config.tls_config()?;
     tls.alpn_protocols = vec![b"h2".to_vec()];
     let (tls, target) = (Arc::new(tls), Arc::new(config.clone()));
@@ -49,12 +49,12 @@ pub async fn channel(config: &Access) -> Result<Channel> {
 }
 
 /// Like `channel`, to another `host:port`.
-pub async fn channel_to(config: &Access, endpoint: String) -> Result<Channel> {
+pub async fn channel_to(config: &ClientConfig, endpoint: String) -> Result<Channel> {
     channel(&config.at(&endpoint)).await
 }
 
 /// Opens a channel to a replica, and verifies it by `SERVER_NAME` instead of its address.
-pub async fn replica(endpoint: &str, ca_pem: &str, pair: &Pair) -> Result<Channel> {
+pub async fn replica(endpoint: &str, ca_pem: &str, pair: &CertKeyPair) -> Result<Channel> {
     let tls = ClientTlsConfig::new()
         .ca_certificate(Certificate::from_pem(ca_pem))
         .identity(Identity::from_pem(&pair.cert_pem, &pair.key_pem))
@@ -80,25 +80,25 @@ impl Interceptor for AuthHeaders {
     }
 }
 
-pub fn authorize(channel: Channel, config: &Access) -> Result<AuthorizedChannel> {
+pub fn authorize(channel: Channel, config: &ClientConfig) -> Result<AuthorizedChannel> {
     let headers = AuthHeaders(config.auth_headers()?);
     Ok(InterceptedService::new(channel, headers))
 }
 
 /// Connects a generated client, given by its `with_origin` constructor, which honours a path in the server's URL.
 pub async fn connect<T>(
-    config: &Access,
+    config: &ClientConfig,
     with_origin: fn(AuthorizedChannel, Uri) -> T,
 ) -> Result<T> {
     let channel = authorize(channel(config).await?, config)?;
     Ok(with_origin(channel, config.server.parse()?))
 }
 
-pub async fn cluster(config: &Access) -> Result<Cluster> {
+pub async fn cluster(config: &ClientConfig) -> Result<Cluster> {
     connect(config, ClusterServiceClient::with_origin).await
 }
 
-pub async fn backups(config: &Access) -> Result<BackupServiceClient<AuthorizedChannel>> {
+pub async fn backups(config: &ClientConfig) -> Result<BackupServiceClient<AuthorizedChannel>> {
     connect(config, BackupServiceClient::with_origin).await
 }
 

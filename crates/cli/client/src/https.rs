@@ -18,7 +18,7 @@ use tokio::io::BufReader;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-use crate::config::Access;
+use crate::config::ClientConfig;
 use crate::transport;
 
 /// Size limit of a buffered response, and of one line of a stream.
@@ -27,33 +27,32 @@ const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// Connects to one API server.
 #[derive(Clone)]
 pub struct Client {
-    config: Arc<Access>,
+    config: Arc<ClientConfig>,
     tls: Arc<rustls::ClientConfig>,
 }
 
 /// An HTTP/1.1 connection.
 pub struct Connection {
     sender: http1::SendRequest<Full<Bytes>>,
-    config: Arc<Access>,
+    config: Arc<ClientConfig>,
 }
 
 /// An HTTP/2 connection. Clones share it.
 #[derive(Clone)]
 pub struct Http2Connection {
     sender: http2::SendRequest<Full<Bytes>>,
-    config: Arc<Access>,
+    config: Arc<ClientConfig>,
 }
 
 /// A response with its whole body.
 #[derive(Debug)]
-#[deprecated = "Answer=>Response later 3"]
-pub struct Answer {
+pub struct Response {
     pub code: u16,
     pub body: Bytes,
 }
 
 impl Client {
-    pub fn new(config: Access) -> Result<Self> {
+    pub fn new(config: ClientConfig) -> Result<Self> {
         let tls = config.tls_config()?;
         Ok(Self {
             config: Arc::new(config),
@@ -61,8 +60,7 @@ impl Client {
         })
     }
 
-    #[deprecated = "access=>config later 1"]
-    pub fn access(&self) -> &Access {
+    pub fn config(&self) -> &ClientConfig {
         &self.config
     }
 
@@ -123,7 +121,7 @@ impl Client {
         &self,
         path: &str,
         content: impl Stream<Item = std::io::Result<Bytes>> + Send + 'static,
-    ) -> Result<Answer> {
+    ) -> Result<Response> {
         let mut sender = self.open().await?;
         let body = StreamBody::new(content.map_ok(Frame::data));
         let uri = format!("{}{path}", self.config.base_path());
@@ -135,14 +133,14 @@ impl Client {
     }
 
     /// Sends one GET on a new connection.
-    pub async fn get(&self, path: &str) -> Result<Answer> {
+    pub async fn get(&self, path: &str) -> Result<Response> {
         self.connect().await?.send("GET", path, Bytes::new()).await
     }
 }
 
 impl Connection {
     /// Sends a JSON request and reads the whole response.
-    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Answer> {
+    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Response> {
         self.send_with(method, path, &[], body).await
     }
 
@@ -158,7 +156,7 @@ impl Connection {
         path: &str,
         headers: &[(HeaderName, &'static str)],
         body: Bytes,
-    ) -> Result<Answer> {
+    ) -> Result<Response> {
         read_response(self.request(method, path, headers, body).await?).await
     }
 
@@ -198,7 +196,7 @@ impl Connection {
 
 impl Http2Connection {
     /// Sends a JSON request and reads the whole response.
-    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Answer> {
+    pub async fn send(&mut self, method: &str, path: &str, body: Bytes) -> Result<Response> {
         read_response(self.request(method, path, body).await?).await
     }
 
@@ -221,7 +219,7 @@ impl Http2Connection {
     }
 }
 
-pub(crate) async fn read_response<B>(response: http::Response<B>) -> Result<Answer>
+pub(crate) async fn read_response<B>(response: http::Response<B>) -> Result<Response>
 where
     B: Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>>,
 {
@@ -231,11 +229,11 @@ where
         .await
         .map_err(|error| anyhow::anyhow!("{error}"))?
         .to_bytes();
-    Ok(Answer { code, body })
+    Ok(Response { code, body })
 }
 
 pub(crate) fn request<B>(
-    config: &Access,
+    config: &ClientConfig,
     method: &str,
     uri: String,
     body: B,
@@ -294,7 +292,7 @@ impl Lines {
     }
 }
 
-impl Answer {
+impl Response {
     /// The body as JSON, or the error of [`check`](Self::check).
     pub fn json(&self) -> Result<Value> {
         self.check()?;

@@ -14,7 +14,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_io::files;
 use merge::MergedKubeconfig;
 
-use crate::config::Access;
+use crate::config::ClientConfig;
 
 /// The name of the cluster and of the context in the kubeconfigs that Kontiki writes.
 const CONTEXT: &str = "kontiki";
@@ -77,7 +77,7 @@ impl KubeconfigArgs {
     }
 
     /// Loads the selected context, and runs its credential plugin if it has one.
-    pub async fn load(&self) -> Result<Access> {
+    pub async fn load(&self) -> Result<ClientConfig> {
         self.resolve(&self.read()?).await
     }
 
@@ -90,7 +90,7 @@ impl KubeconfigArgs {
         MergedKubeconfig::read(&self.files(), self.context.as_deref())
     }
 
-    async fn resolve(&self, merged: &MergedKubeconfig) -> Result<Access> {
+    async fn resolve(&self, merged: &MergedKubeconfig) -> Result<ClientConfig> {
         let mut config = merged.static_config()?;
         if let Some(pair) = &config.identity {
             kontiki_pki::check_kubeconfig_dates(&pair.cert_pem)?;
@@ -107,12 +107,12 @@ impl KubeconfigArgs {
 }
 
 /// Reads the current context of a kubeconfig that Kontiki has written, without a proxy, impersonation or credential plugin.
-pub fn read(path: &Path) -> Result<Access> {
+pub fn read(path: &Path) -> Result<ClientConfig> {
     MergedKubeconfig::read(&[path.to_owned()], None)?.static_config()
 }
 
 /// Replaces a renewed certificate and the authorities in kubeconfig files, and leaves everything else in them unchanged.
-pub fn replace(paths: &[PathBuf], old: &Access, ca_pem: &str, cert_pem: &str) -> Result<()> {
+pub fn replace(paths: &[PathBuf], old: &ClientConfig, ca_pem: &str, cert_pem: &str) -> Result<()> {
     let old_cert = old.identity.as_ref().map_or("", |pair| &pair.cert_pem);
     replace_data(paths, &[(&old.ca_pem, ca_pem), (old_cert, cert_pem)])
 }
@@ -147,13 +147,13 @@ pub fn replace_data(paths: &[PathBuf], changes: &[(&str, &str)]) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_pki::Pair;
+    use kontiki_pki::CertKeyPair;
 
     use super::*;
 
-    pub(super) fn pair(cert_pem: &str) -> Pair {
+    pub(super) fn pair(cert_pem: &str) -> CertKeyPair {
         let (cert_pem, key_pem) = (cert_pem.into(), "KEY\n".into());
-        Pair { cert_pem, key_pem }
+        CertKeyPair { cert_pem, key_pem }
     }
 
     #[test]
@@ -172,7 +172,7 @@ mod tests {
         let renewed = read(&path).unwrap();
         assert_eq!(renewed.ca_pem, "OTHER\n");
         let cert_pem = "NEW\n".into();
-        assert_eq!(renewed.identity, Some(Pair { cert_pem, ..pair }));
+        assert_eq!(renewed.identity, Some(CertKeyPair { cert_pem, ..pair }));
         assert!(replace(&paths, &client_config, "X", "Y").is_err());
     }
 

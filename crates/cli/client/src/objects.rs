@@ -7,7 +7,7 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 
 use crate::api::ApiClient;
-use crate::https::Answer;
+use crate::https::Response;
 use crate::json::{items, text};
 use crate::kubeconfig::KubeconfigArgs;
 
@@ -120,7 +120,7 @@ impl ObjectClient {
             .with_context(|| format!("the server has no kind {kind} in version {version}"))
     }
 
-    pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Answer> {
+    pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
         self.api.send_with(method, path, &[], body).await
     }
@@ -159,7 +159,7 @@ impl ObjectClient {
     }
 
     /// Like `apply`, but returns the raw response and takes further query parameters, such as `&dryRun=All`.
-    pub async fn apply_at(&self, path: &str, object: &Value, query: &str) -> Result<Answer> {
+    pub async fn apply_at(&self, path: &str, object: &Value, query: &str) -> Result<Response> {
         let path = format!("{path}?fieldManager={}&force=true{query}", self.manager);
         let headers = [(CONTENT_TYPE, "application/apply-patch+yaml")];
         let body = Bytes::from(object.to_string());

@@ -16,12 +16,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tower::ServiceExt as _;
 
-use crate::config::Access;
+use crate::config::ClientConfig;
 
 /// rustls reads 4 KiB at a time, which would be one system call for every three watch events.
 const READ_BUFFER_BYTES: usize = 64 << 10;
 
-pub(crate) async fn connect_tcp(config: &Access) -> Result<TcpStream> {
+pub(crate) async fn connect_tcp(config: &ClientConfig) -> Result<TcpStream> {
     let Some(proxy) = &config.options.proxy else {
         return Ok(TcpStream::connect(config.endpoint()).await?);
     };
@@ -42,7 +42,7 @@ pub(crate) async fn connect_tcp(config: &Access) -> Result<TcpStream> {
 }
 
 pub(crate) async fn connect_tls(
-    config: &Access,
+    config: &ClientConfig,
     tls: Arc<rustls::ClientConfig>,
     tcp: TcpStream,
 ) -> Result<TlsStream<BufReader<TcpStream>>> {

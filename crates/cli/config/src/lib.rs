@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 pub use gateway::GatewayConfig;
 use kontiki_io::files;
 use kontiki_runtime::docker::DEFAULT_HOST;
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
@@ -354,7 +354,7 @@ impl ServerConfig {
     }
 
     /// The resources that are encrypted on disk. Names without a group must be known resources of the core group.
-    pub fn encrypted_resources(&self) -> Result<Resources> {
+    pub fn encrypted_resources(&self) -> Result<ResourceSet> {
         let unknown = self.encryption_resources.iter().find(|name| {
             let core = !name.contains(['.', '*']);
             core && kontiki_kinds::by_resource(name).is_none()
@@ -365,7 +365,7 @@ impl ServerConfig {
                  qualify other resources with their group, as in deployments.apps"
             );
         }
-        Resources::parse(&self.encryption_resources)
+        ResourceSet::parse(&self.encryption_resources)
             .map_err(|reason| anyhow::anyhow!("encryption-resources: {reason}"))
     }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow};
-use kontiki_scheduler::{Profile, Strategy};
+use kontiki_scheduler::{Profile, ScoringStrategy};
 use serde::{Deserialize, Serialize};
 
 /// One `[[scheduler-profiles]]` of a server's config; the same on all replicas.
@@ -26,9 +26,9 @@ pub struct ProfileConfig {
 impl ProfileConfig {
     pub fn profile(&self) -> Result<Profile> {
         let strategy = if self.pack {
-            Strategy::MostAllocated
+            ScoringStrategy::MostAllocated
         } else {
-            Strategy::LeastAllocated
+            ScoringStrategy::LeastAllocated
         };
         let profile = Profile::new(&self.name, strategy, &self.disable, &self.weights);
         profile.map_err(|reason| anyhow!("[[scheduler-profiles]] {:?}: {reason}", self.name))

@@ -14,7 +14,7 @@ use anyhow::{Context, Result, bail};
 use kontiki_client::grpc;
 use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
 use kontiki_io::files;
-use kontiki_pki::{Pair, SERVER_FILES, Subject, Token};
+use kontiki_pki::{CertKeyPair, SERVER_FILES, Subject, Token};
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
 use kontiki_proto::cluster::{
     JoinGatewayRequest, JoinNodeRequest, JoinServerRequest, JoinServerResponse,
@@ -79,14 +79,14 @@ impl Machine {
         match self {
             Self::Node { name } => Subject::node(name),
             Self::Gateway(config) => {
-                Subject::remote_gateway(&config.name, config.certificate_hosts())
+                Subject::standalone_gateway(&config.name, config.certificate_hosts())
             }
         }
     }
 
     /// Joins unless there is a certificate with its key. `Rejoin` replaces one that does not work.
     async fn join_once(&self, dir: &Path, join: &JoinConfig) -> Result<Vec<String>> {
-        match Pair::load(dir, self.role()) {
+        match CertKeyPair::load(dir, self.role()) {
             Ok(Some(pair)) if pair.is_consistent() => Ok(Vec::new()),
             _ => self.join(dir, join, None).await,
         }
@@ -133,7 +133,7 @@ impl Machine {
         files::create_private_dir(dir)?;
         files::write_private(&dir.join("ca.crt"), ca_pem.as_bytes())?;
         // The pair is written last, because its existence means that the machine has joined.
-        Pair { cert_pem, key_pem }.save(dir, self.role())?;
+        CertKeyPair { cert_pem, key_pem }.save(dir, self.role())?;
         record_token(dir, &token)?;
         Ok(endpoints)
     }

@@ -14,7 +14,7 @@ use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_client::grpc;
 use kontiki_failover::ReplicaPicker;
 use kontiki_io::files;
-use kontiki_pki::{ClockSteps, Pair};
+use kontiki_pki::{CertKeyPair, ClockSteps};
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
 use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use tokio::time::{sleep, timeout};
@@ -42,7 +42,7 @@ pub trait Signer {
 /// A certificate with its key, and the authorities that are trusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Credentials {
-    pub pair: Pair,
+    pub pair: CertKeyPair,
     /// The CA bundle. Its first authority is the one that signs.
     pub ca_pem: String,
 }
@@ -56,7 +56,7 @@ pub struct CertificateFiles {
 impl CertificateFiles {
     /// Reads the files; `None` if the machine has not joined yet.
     pub fn load(&self) -> Result<Option<Credentials>> {
-        let Some(pair) = Pair::load(&self.dir, self.name)? else {
+        let Some(pair) = CertKeyPair::load(&self.dir, self.name)? else {
             return Ok(None);
         };
         let ca_pem = files::read(&self.dir.join("ca.crt"))?;

@@ -97,10 +97,10 @@ fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
         files::write_private(&layout.pki().join(name), content.as_bytes())?;
     }
     // After a revocation of the administrator, only a replica can issue a certificate that works.
-    let revision = |pair: &kontiki_pki::Pair| {
+    let revision = |pair: &kontiki_pki::CertKeyPair| {
         kontiki_pki::issued_revision(&kontiki_pki::first_der(&pair.cert_pem).ok()?)
     };
-    let admin = |dir: &std::path::Path| kontiki_pki::Pair::load(dir, "admin").ok().flatten();
+    let admin = |dir: &std::path::Path| kontiki_pki::CertKeyPair::load(dir, "admin").ok().flatten();
     let own = admin(&layout.pki()).and_then(|own| revision(&own));
     match admin(&replica_pki) {
         Some(replica_admin) if revision(&replica_admin).unwrap_or(0) > own.unwrap_or(0) => {

@@ -171,7 +171,7 @@ impl Request<'_> {
 
     /// The target with the object's name, which the URL of a create does not contain (upstream's `extractResourceName`).
     pub(crate) fn named(&self, object: &Value) -> Target {
-        let meta = Meta::of(object);
+        let meta = Meta::new(object);
         let names = [&self.target.name, meta.name(), meta.generate_name()];
         let name = names.into_iter().find(|name| !name.is_empty());
         Target {

@@ -17,9 +17,9 @@ use std::sync::Arc;
 
 use kontiki_base::clock::SharedClock;
 use kontiki_policy::audit::Policy;
-use kontiki_state::resource_set::Resources;
-pub use queue::Entries;
-pub use record::Trail;
+use kontiki_state::resource_set::ResourceSet;
+pub use queue::AuditReceiver;
+pub use record::AuditContext;
 pub(crate) use record::resource_of;
 
 use crate::request::{Target, User};
@@ -31,15 +31,14 @@ pub struct Auditor(Arc<Inner>);
 struct Inner {
     policy: Policy,
     /// Resources whose objects are not recorded, whatever the policy says.
-    encrypted: Resources,
+    encrypted: ResourceSet,
     clock: SharedClock,
     queue: queue::Queue,
 }
 
 /// What the transport knows about a request.
 #[derive(Debug, Clone, Default)]
-#[deprecated = "Received=>ReceivedRequest later 428910012"]
-pub struct Received {
+pub struct ReceivedRequest {
     /// The value of the `Audit-ID` header.
     pub audit_id: String,
     /// Path and query, or the gRPC method.
@@ -53,8 +52,7 @@ pub struct Received {
 
 /// The verb and target of a request.
 #[derive(Clone, Default)]
-#[deprecated = "About=>AuditAttributes later 428910013"]
-pub struct About {
+pub struct AuditAttributes {
     /// `get`, `create`, ... or an HTTP method in lower case.
     pub verb: String,
     /// `None` for a non-resource path.
@@ -64,7 +62,7 @@ pub struct About {
 impl Auditor {
     /// Creates an auditor and the queue of its entries. Objects of `sealed` resources, which are encrypted on disk, are never
     /// recorded.
-    pub fn new(policy: Policy, clock: SharedClock, sealed: Resources) -> (Self, Entries) {
+    pub fn new(policy: Policy, clock: SharedClock, sealed: ResourceSet) -> (Self, AuditReceiver) {
         let (queue, entries) = queue::bounded();
         let inner = Inner {
             policy,
@@ -76,15 +74,15 @@ impl Auditor {
     }
 
     /// Starts the record of a request whose verb and target are known.
-    pub fn begin(&self, received: Received, about: &About) -> Trail {
+    pub fn begin(&self, received: ReceivedRequest, about: &AuditAttributes) -> AuditContext {
         let trail = self.begin_unknown(received);
-        trail.about(|| about.clone());
+        trail.set_attributes(|| about.clone());
         trail.or_disabled()
     }
 
     /// Starts the record of a request whose resource is only known to its handler.
-    pub fn begin_unknown(&self, received: Received) -> Trail {
-        Trail::new(Arc::clone(&self.0), received)
+    pub fn begin_unknown(&self, received: ReceivedRequest) -> AuditContext {
+        AuditContext::new(Arc::clone(&self.0), received)
     }
 }
 

@@ -85,8 +85,10 @@ impl ApiServer {
     /// Like `authenticate`, but before rejecting a token that this cluster has issued, it catches up and tries again: its
     /// account or the pod that it is bound to may be missing because this replica lags. Likewise, it fetches an OIDC provider's
     /// keys again before rejecting a signature.
-    #[deprecated = "authenticate_surely=>authenticate_with_refresh later 428910046"]
-    pub async fn authenticate_surely(&self, credentials: Credentials<'_>) -> Result<User, Status> {
+    pub async fn authenticate_with_refresh(
+        &self,
+        credentials: Credentials<'_>,
+    ) -> Result<User, Status> {
         let first = self.authenticate(credentials);
         let bearer = credentials.bearer.map(str::trim);
         let may_lag = || bearer.is_some_and(|token| self.is_issued_by_cluster(token));

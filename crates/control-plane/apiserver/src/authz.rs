@@ -19,10 +19,10 @@ use index::Grant;
 pub(crate) use index::Policies;
 use kontiki_apimachinery::selector::FieldSelector;
 use kontiki_base::status::Status;
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 use tokio::time::timeout;
 
-use crate::audit::About;
+use crate::audit::AuditAttributes;
 use crate::request::{AuthorizedVerb, Context, Target, User};
 use crate::server::ApiServer;
 
@@ -42,7 +42,7 @@ pub(crate) struct Attributes<'a> {
     pub(crate) user: &'a User,
     /// Empty for cluster scope.
     pub(crate) namespace: &'a str,
-    pub(crate) ask: Ask<'a>,
+    pub(crate) ask: RequestAttributes<'a>,
     /// The node name that a list or watch selects by `spec.nodeName`.
     pub(crate) node_name: Option<&'a str>,
 }
@@ -86,7 +86,7 @@ impl<'a> Attributes<'a> {
         Self {
             user,
             namespace: target.effective_namespace(),
-            ask: Ask {
+            ask: RequestAttributes {
                 verb,
                 group: target.kind.group(),
                 resource: target.kind.plural(),
@@ -104,8 +104,7 @@ impl<'a> Attributes<'a> {
 impl ApiServer {
     /// Checks the right to a request before anything else about it is examined. The verb itself does not repeat this check, but
     /// still checks any other rights that it needs.
-    #[deprecated = "authorize_ahead=>preauthorize later 428910048"]
-    pub async fn authorize_ahead(
+    pub async fn preauthorize(
         &self,
         context: &mut Context,
         verb: &'static str,
@@ -114,7 +113,7 @@ impl ApiServer {
     ) -> Result<(), Status> {
         self.authorize_selection(context, verb, target, field_selector)
             .await?;
-        context.granted = AuthorizedVerb(Some(verb));
+        context.authorized_verb = AuthorizedVerb(Some(verb));
         Ok(())
     }
 
@@ -125,7 +124,7 @@ impl ApiServer {
         verb: &str,
         target: &Target,
     ) -> Result<(), Status> {
-        if context.granted.0 == Some(verb) {
+        if context.authorized_verb.0 == Some(verb) {
             return Ok(());
         }
         self.require(
@@ -145,7 +144,7 @@ impl ApiServer {
         target: &Target,
         field_selector: Option<&str>,
     ) -> Result<(), Status> {
-        if context.granted.0 == Some(verb) {
+        if context.authorized_verb.0 == Some(verb) {
             return Ok(());
         }
         let selector = field_selector.and_then(|text| FieldSelector::parse(text).ok());
@@ -171,10 +170,10 @@ impl ApiServer {
         let attributes = Attributes {
             user: &context.user,
             namespace: "",
-            ask: Ask {
+            ask: RequestAttributes {
                 verb,
                 path: Some(path),
-                ..Ask::default()
+                ..RequestAttributes::default()
             },
             node_name: None,
         };
@@ -188,7 +187,7 @@ impl ApiServer {
         attributes: &Attributes<'_>,
         target: Option<&Target>,
     ) -> Result<(), Status> {
-        context.audit.about(|| About {
+        context.audit.set_attributes(|| AuditAttributes {
             verb: attributes.ask.verb.to_owned(),
             target: target.cloned(),
         });
@@ -254,7 +253,7 @@ impl ApiServer {
 }
 
 fn forbidden(attributes: &Attributes<'_>, reason: &str) -> Status {
-    let Ask {
+    let RequestAttributes {
         verb,
         group,
         resource,

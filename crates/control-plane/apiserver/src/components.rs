@@ -12,8 +12,7 @@ pub struct Component {
 
 /// Checks the health of the control plane's components.
 pub trait Components: Send + Sync + 'static {
-    #[deprecated = "look=>check_health later 428910045"]
-    fn look(&self) -> BoxFuture<'static, Vec<Component>>;
+    fn check_health(&self) -> BoxFuture<'static, Vec<Component>>;
 }
 
 /// Reports no components, for tests.
@@ -21,7 +20,7 @@ pub trait Components: Send + Sync + 'static {
 pub struct NoComponents;
 
 impl Components for NoComponents {
-    fn look(&self) -> BoxFuture<'static, Vec<Component>> {
+    fn check_health(&self) -> BoxFuture<'static, Vec<Component>> {
         Box::pin(std::future::ready(Vec::new()))
     }
 }

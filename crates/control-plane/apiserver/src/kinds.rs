@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use kontiki_kinds::Kinds;
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::{Object, Snapshot, Store};
 
 use crate::cache::StoreCache;
@@ -14,7 +14,7 @@ pub(crate) struct ServedKinds(StoreCache<Kinds>);
 
 impl ServedKinds {
     pub(crate) fn new(store: &Store) -> Self {
-        Self(StoreCache::new(store, &[DEFINITIONS]))
+        Self(StoreCache::new(store, &[CRD_RESOURCE]))
     }
 
     pub(crate) fn current(&self) -> Kinds {
@@ -24,8 +24,8 @@ impl ServedKinds {
 
 /// The kinds that a snapshot defines. Unchanged definitions are reused from `before`.
 fn defined(before: &Kinds, snapshot: &Snapshot) -> Kinds {
-    let objects: Vec<Arc<Object>> = snapshot.list(DEFINITIONS, None, None).collect();
-    before.with(objects.iter().map(|object| {
+    let objects: Vec<Arc<Object>> = snapshot.list(CRD_RESOURCE, None, None).collect();
+    before.with_definitions(objects.iter().map(|object| {
         let read = || Some(object.value());
         (&*object.key.name, object.revision, read)
     }))

@@ -37,13 +37,14 @@ pub use nodes::tunnel::{
 };
 pub use request::body::Body;
 pub use request::{
-    Answer, Context, DeleteOptions, FieldValidation, GetOptions, ListOptions, Page, PatchType,
-    Propagation, RevisionMatch, Target, User, WatchEvent, WatchOptions, WriteOptions, Written,
+    Context, DeleteOptions, FieldValidation, GetOptions, ListOptions, Page, PatchType, Propagation,
+    ResponseObject, RevisionMatch, Target, User, WatchEvent, WatchOptions, WriteOptions,
+    WriteResponse,
 };
 pub use server::{ApiServer, Options};
 pub use verbs::batch::{Operation, Outcome};
-pub use verbs::connect::{OnNode, RemoteOptions};
-pub use verbs::list::items::{Items, Walk};
-pub use verbs::proxy::{ProxyTo, ProxyWay};
+pub use verbs::connect::{NodeStreamRequest, RemoteOptions};
+pub use verbs::list::items::{Items, LazyItems};
+pub use verbs::proxy::{ProxyRoute, ProxyTarget};
 pub use verbs::watch::WatchStream;
-pub use versions::shown_item;
+pub use versions::convert_item;

@@ -21,7 +21,7 @@ use kontiki_state::{Object, Revision};
 use serde_json::{Value, json};
 pub(crate) use validation::MANAGER_BYTES;
 
-use crate::audit::Trail;
+use crate::audit::AuditContext;
 use crate::verbs::list::items::Items;
 
 /// An authenticated user.
@@ -73,9 +73,8 @@ pub struct Context {
     pub timeout: Option<Duration>,
     /// `User-Agent`, which is the default field manager.
     pub user_agent: String,
-    pub audit: Trail,
-    #[deprecated = "granted=>authorized_verb later 428910024"]
-    pub granted: AuthorizedVerb,
+    pub audit: AuditContext,
+    pub authorized_verb: AuthorizedVerb,
 }
 
 /// The object or collection that a request addresses.
@@ -204,8 +203,7 @@ pub struct DeleteOptions {
 
 /// The object in a response.
 #[derive(Debug, Clone)]
-#[deprecated = "Answer=>ResponseObject later 428910020"]
-pub enum Answer {
+pub enum ResponseObject {
     /// A stored object, which is already encoded.
     Object(Arc<Object>),
     /// Built for this response: a Scale, a Status, or the result of a dry run.
@@ -214,10 +212,9 @@ pub enum Answer {
 
 /// The response to a write.
 #[derive(Debug, Clone)]
-#[deprecated = "Written=>WriteResponse later 428910021"]
-pub struct Written {
+pub struct WriteResponse {
     /// The object after the write, or a `Status` of success.
-    pub object: Answer,
+    pub object: ResponseObject,
     /// The write created the object (201 rather than 200).
     pub created: bool,
     /// The deletion continues in the background (202 rather than 200).
@@ -258,34 +255,33 @@ pub enum WatchEvent {
 
 impl Context {
     /// The context of a single write of a batch. It has its own audit record and its own rights.
-    #[deprecated = "part=>for_batch_item later 428910025"]
-    pub fn part(&self) -> Self {
+    pub fn for_batch_item(&self) -> Self {
         Self {
-            audit: self.audit.part(),
-            granted: AuthorizedVerb::default(),
+            audit: self.audit.for_batch_item(),
+            authorized_verb: AuthorizedVerb::default(),
             ..self.clone()
         }
     }
 }
 
-impl Answer {
+impl ResponseObject {
     pub fn json(&self) -> Bytes {
         match self {
-            Answer::Object(object) => object.json(),
-            Answer::Rendered(value) => Bytes::from(value.to_string()),
+            ResponseObject::Object(object) => object.json(),
+            ResponseObject::Rendered(value) => Bytes::from(value.to_string()),
         }
     }
 
     pub fn value(&self) -> Value {
         match self {
-            Answer::Object(object) => object.value(),
-            Answer::Rendered(value) => value.clone(),
+            ResponseObject::Object(object) => object.value(),
+            ResponseObject::Rendered(value) => value.clone(),
         }
     }
 }
 
-impl Written {
-    pub(crate) fn created(object: Answer, warnings: Vec<String>) -> Self {
+impl WriteResponse {
+    pub(crate) fn created(object: ResponseObject, warnings: Vec<String>) -> Self {
         Self {
             object,
             created: true,
@@ -313,7 +309,7 @@ impl Target {
     /// The same target with the name of an object. The URL of a create does not contain the name.
     pub(crate) fn named_by(&self, object: &Value) -> Self {
         Self {
-            name: Meta::of(object).name().to_owned(),
+            name: Meta::new(object).name().to_owned(),
             ..self.clone()
         }
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::{Request, Response};
 use hyper::body::Incoming;
 use kontiki_base::clock::{SharedClock, SystemClock};
-use kontiki_base::concurrency::Places;
+use kontiki_base::concurrency::ConcurrencyLimiter;
 use kontiki_base::limits::REQUESTS_IN_FLIGHT;
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
@@ -89,7 +89,7 @@ pub(crate) struct Inner {
     pub(crate) outbound: Arc<outbound::Client>,
     pub(crate) history: Arc<History>,
     /// Limits the number of watches on this replica.
-    pub(crate) watches: Arc<Places>,
+    pub(crate) watches: Arc<ConcurrencyLimiter>,
     pub(crate) flow_control: Arc<FlowControl>,
     pub(crate) quota_locks: Arc<NamespaceLocks>,
     /// Operations on quotas by earlier writes of the same batch.
@@ -147,8 +147,7 @@ impl ApiServer {
     }
 
     /// Waits for a flow control seat, or fails with 429. The seat is `None` for an exempt request. `page_size` is a list's limit.
-    #[deprecated = "take_seat=>acquire_seat later 428910064"]
-    pub async fn take_seat(
+    pub async fn acquire_seat(
         &self,
         context: &Context,
         verb: &str,

@@ -13,9 +13,9 @@ use kontiki_kinds::built_in;
 use kontiki_registry::key_of;
 use kontiki_registry::testing::{create_op, update_op};
 use kontiki_replication::{Lane, ProposeError, ReadError, ReplicatedStore};
-use kontiki_scheme::custom::{DEFINITIONS, conditions_of};
+use kontiki_scheme::custom::{CRD_RESOURCE, compute_status};
 use kontiki_scheme::kind::Subresource;
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 use kontiki_state::{Command, Op, OpResult, Proposal, Revision, Store};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -33,8 +33,7 @@ pub const NOW_UNIX_MS: u64 = 1_767_225_600_000;
 
 /// A store that applies proposals immediately.
 #[derive(Clone, Default)]
-#[deprecated = "Memory=>MemoryStore later 428910071"]
-pub struct Memory(Arc<Inner>);
+pub struct MemoryStore(Arc<Inner>);
 
 #[derive(Default)]
 struct Inner {
@@ -49,7 +48,7 @@ struct Inner {
     unapplied: Mutex<Option<Proposal>>,
 }
 
-impl Memory {
+impl MemoryStore {
     /// Makes the next proposal fail. Several errors are returned in reverse order.
     pub fn fail_next(&self, error: ProposeError) {
         self.0.failures.lock().push(error);
@@ -71,7 +70,7 @@ impl Memory {
     }
 }
 
-impl ReplicatedStore for Memory {
+impl ReplicatedStore for MemoryStore {
     fn propose(
         &self,
         proposal: Proposal,
@@ -125,16 +124,16 @@ impl ReplicatedStore for Memory {
 
 /// A server with the namespace `default` and its ServiceAccount, both tokens, and a stopped clock.
 pub async fn server() -> ApiServer {
-    server_over(Memory::default()).await
+    server_over(MemoryStore::default()).await
 }
 
 /// Like `server`, on a store that the test controls.
-pub async fn server_over(memory: Memory) -> ApiServer {
+pub async fn server_over(memory: MemoryStore) -> ApiServer {
     server_with(memory, Arc::new(crate::NoNodes)).await
 }
 
 /// Like `server_over`, with a source of node heartbeats.
-pub async fn server_with(memory: Memory, liveness: Arc<dyn crate::NodeLiveness>) -> ApiServer {
+pub async fn server_with(memory: MemoryStore, liveness: Arc<dyn crate::NodeLiveness>) -> ApiServer {
     let options = Options {
         liveness,
         ..Options::default()
@@ -143,32 +142,38 @@ pub async fn server_with(memory: Memory, liveness: Arc<dyn crate::NodeLiveness>)
 }
 
 /// A server that records requests by the rules of an audit policy.
-pub async fn server_audited(rules: Value) -> (ApiServer, crate::audit::Entries) {
+pub async fn server_audited(rules: Value) -> (ApiServer, crate::audit::AuditReceiver) {
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules});
-    let policy = kontiki_policy::audit::Policy::read(policy).expect("the test's policy is valid");
-    let clock = ManualClock::at(NOW_UNIX_MS);
-    let (auditor, entries) = crate::audit::Auditor::new(policy, clock, Resources::default());
+    let policy =
+        kontiki_policy::audit::Policy::from_json(policy).expect("the test's policy is valid");
+    let clock = ManualClock::new(NOW_UNIX_MS);
+    let (auditor, entries) = crate::audit::Auditor::new(policy, clock, ResourceSet::default());
     let options = Options {
         auditor: Some(auditor),
         ..Options::default()
     };
-    let server = server_with_options(Memory::default(), options).await;
+    let server = server_with_options(MemoryStore::default(), options).await;
     (server, entries)
 }
 
 /// Like `server_over`, with custom options. Their clock and random generator are replaced by deterministic ones.
-pub async fn server_with_options(memory: Memory, options: Options) -> ApiServer {
-    started(memory, options, ManualClock::at(NOW_UNIX_MS)).await
+pub async fn server_with_options(memory: MemoryStore, options: Options) -> ApiServer {
+    started(memory, options, ManualClock::new(NOW_UNIX_MS)).await
 }
 
 /// Like `server`, with a clock that the test advances.
 pub async fn server_timed() -> (ApiServer, Arc<ManualClock>) {
-    let clock = ManualClock::at(NOW_UNIX_MS);
-    let server = started(Memory::default(), Options::default(), Arc::clone(&clock)).await;
+    let clock = ManualClock::new(NOW_UNIX_MS);
+    let server = started(
+        MemoryStore::default(),
+        Options::default(),
+        Arc::clone(&clock),
+    )
+    .await;
     (server, clock)
 }
 
-async fn started(memory: Memory, options: Options, clock: Arc<ManualClock>) -> ApiServer {
+async fn started(memory: MemoryStore, options: Options, clock: Arc<ManualClock>) -> ApiServer {
     let options = Options {
         clock,
         random: Arc::new(SeededRandom::new(7)),
@@ -242,12 +247,12 @@ pub async fn create(server: &ApiServer, resource: &str, namespace: &str, value: 
 
 /// Defines a kind and establishes it, as the controllers would.
 pub async fn define(server: &ApiServer, definition: Value) {
-    let mut stored = create(server, DEFINITIONS, "", definition).await;
-    let status = conditions_of(&stored, &[], "2026-01-01T00:00:00Z");
+    let mut stored = create(server, CRD_RESOURCE, "", definition).await;
+    let status = compute_status(&stored, &[], "2026-01-01T00:00:00Z");
     stored["status"]["acceptedNames"] = status.accepted_names;
     stored["status"]["conditions"] = status.conditions.into();
     let name = stored["metadata"]["name"].as_str().unwrap_or_default();
-    let target = object(DEFINITIONS, "", name).with(Subresource::Status);
+    let target = object(CRD_RESOURCE, "", name).with(Subresource::Status);
     let body = Body::from(stored.clone());
     let options = WriteOptions::default();
     let written = server.update(&admin(), &target, body, &options).await;
@@ -293,7 +298,7 @@ pub fn creation(resource: &str, namespace: &str, mut value: Value) -> Op {
 }
 
 /// Changes a label of a stored object immediately before the next proposal, which therefore conflicts.
-pub fn overtake(memory: &Memory, target: &Target, object: &Value, label: &str) {
+pub fn overtake(memory: &MemoryStore, target: &Target, object: &Value, label: &str) {
     let mut value = object.clone();
     value["metadata"]["labels"] = json!({"by": label});
     let key = key_of(&target.kind, &value);

@@ -16,7 +16,7 @@ use kontiki_state::Object;
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::request::{Answer, Context, Page, WatchEvent};
+use crate::request::{Context, Page, ResponseObject, WatchEvent};
 use crate::server::ApiServer;
 use crate::watch::feed::chunk_by_size;
 
@@ -50,7 +50,7 @@ impl ApiServer {
         kind: &Kind,
         object: Arc<Object>,
     ) -> Result<Arc<Object>, Status> {
-        if kind.shows_as_stored(object.revision) {
+        if kind.can_serve_as_stored(object.revision) {
             return Ok(object);
         }
         let mut converted = self.to_version_all(kind, vec![object]).await?;
@@ -64,7 +64,7 @@ impl ApiServer {
         kind: &Kind,
         objects: Vec<Arc<Object>>,
     ) -> Result<Vec<Arc<Object>>, Status> {
-        let is_shown = |object: &Arc<Object>| kind.shows_as_stored(object.revision);
+        let is_shown = |object: &Arc<Object>| kind.can_serve_as_stored(object.revision);
         if objects.iter().all(is_shown) {
             return Ok(objects);
         }
@@ -96,18 +96,20 @@ impl ApiServer {
     pub(crate) async fn convert_response(
         &self,
         kind: &Kind,
-        answer: Answer,
-    ) -> Result<Answer, Status> {
+        answer: ResponseObject,
+    ) -> Result<ResponseObject, Status> {
         match answer {
-            Answer::Object(stored) => Ok(Answer::Object(self.to_version(kind, stored).await?)),
-            Answer::Rendered(value) if is_stored_form(kind, &value) => {
+            ResponseObject::Object(stored) => {
+                Ok(ResponseObject::Object(self.to_version(kind, stored).await?))
+            }
+            ResponseObject::Rendered(value) if is_stored_form(kind, &value) => {
                 let api_version = kind.api_version();
                 let mut values = self
                     .convert_by_webhook(kind, vec![value], api_version)
                     .await?;
                 let mut value = values.pop().unwrap_or_default();
                 kind.from_stored(&mut value);
-                Ok(Answer::Rendered(value))
+                Ok(ResponseObject::Rendered(value))
             }
             other => Ok(other),
         }
@@ -134,7 +136,7 @@ impl ApiServer {
     /// The value that a change starts from: the stored one, or for a custom resource the one in the version of `kind`.
     pub(crate) async fn working_copy(&self, kind: &Kind, object: &Object) -> Result<Value, Status> {
         let value = object.value();
-        if kind.definition().is_none() || kind.shows_as_stored(object.revision) {
+        if kind.definition().is_none() || kind.can_serve_as_stored(object.revision) {
             return Ok(value);
         }
         let mut values = self
@@ -159,7 +161,7 @@ impl ApiServer {
             validated.object = converted
                 .pop()
                 .ok_or_else(|| Status::internal("the conversion returned no object"))?;
-            kind.to_storage(&mut validated.object);
+            kind.prepare_storage(&mut validated.object);
         }
         validated.encode()
     }
@@ -171,9 +173,8 @@ fn has_webhook(kind: &Kind) -> bool {
 
 /// An item of a page in the version of `kind` and with the current defaults, if that differs from the stored object. Items are
 /// converted one at a time while they are sent, so that a long list needs little memory.
-#[deprecated = "shown_item=>convert_item later 428910028"]
-pub fn shown_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
-    let is_shown = has_webhook(kind) || kind.shows_as_stored(object.revision);
+pub fn convert_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
+    let is_shown = has_webhook(kind) || kind.can_serve_as_stored(object.revision);
     (!is_shown).then(|| {
         let mut value = object.value();
         kind.from_stored(&mut value);
@@ -184,7 +185,7 @@ pub fn shown_item(kind: &Kind, object: &Object) -> Option<Arc<Object>> {
 /// The size by which pages and chunks count an object. Defaults that its definition gained later can make a custom object far
 /// larger than it is stored.
 pub(crate) fn converted_size(kind: &Kind, object: &Object) -> usize {
-    let converted = kind.definition().and_then(|_| shown_item(kind, object));
+    let converted = kind.definition().and_then(|_| convert_item(kind, object));
     converted.as_deref().unwrap_or(object).size_bytes()
 }
 
@@ -207,7 +208,7 @@ fn with_content(kind: &Kind, object: &Object, value: Value) -> Arc<Object> {
 /// produces are missing.
 pub(crate) fn read(kind: &Kind, object: &Object) -> Value {
     let mut value = object.value();
-    if !kind.shows_as_stored(object.revision) {
+    if !kind.can_serve_as_stored(object.revision) {
         kind.from_stored(&mut value);
     }
     value

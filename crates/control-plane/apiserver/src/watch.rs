@@ -7,11 +7,11 @@ pub mod relay;
 
 use std::sync::Arc;
 
-use kontiki_base::concurrency::Places;
+use kontiki_base::concurrency::ConcurrencyLimiter;
 use kontiki_base::limits::{WATCHES, WATCHES_PER_USER};
 use kontiki_base::metrics::METRICS;
 
 /// Limits the number of watches in a process, in total and per user.
-pub(crate) fn limiter() -> Arc<Places> {
-    Places::new("watches", WATCHES, WATCHES_PER_USER, &METRICS.watches)
+pub(crate) fn limiter() -> Arc<ConcurrencyLimiter> {
+    ConcurrencyLimiter::new("watches", WATCHES, WATCHES_PER_USER, &METRICS.watches)
 }

@@ -331,7 +331,10 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             self.queue.add_at(item.clone(), now + after);
         }
         for request in plan.requests {
-            if !self.api_requests.send(&self.options.ask, request, &item) {
+            if !self
+                .api_requests
+                .send(&self.options.api_client, request, &item)
+            {
                 self.queue.add_at(item.clone(), now + REQUEST_RETRY_DELAY);
             }
         }

@@ -24,7 +24,7 @@ use futures::future::BoxFuture;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_controllers::{Question, Settings};
+use kontiki_controllers::{ApiRequest, Settings};
 use kontiki_registry::{Actor, Admission, Component, Registry, ServiceRanges};
 use kontiki_replication::{Leadership, Peers, ReplicatedStore};
 use kontiki_scheduler::Profile;
@@ -38,9 +38,8 @@ use tokio::task::JoinHandle;
 pub type Heartbeats = Arc<dyn Fn(&str) -> Option<u64> + Send + Sync>;
 
 /// Sends a controller's request to the cluster's own API.
-#[deprecated = "Ask=>ApiClient later 7101"]
-pub type Ask =
-    Arc<dyn Fn(Question) -> BoxFuture<'static, Result<Arc<Value>, String>> + Send + Sync>;
+pub type ApiClient =
+    Arc<dyn Fn(ApiRequest) -> BoxFuture<'static, Result<Arc<Value>, String>> + Send + Sync>;
 
 /// What the loops need besides consensus.
 #[derive(Clone)]
@@ -56,8 +55,7 @@ pub struct Options {
     pub admission: Arc<dyn Admission>,
     /// Scheduler profiles in addition to the default one.
     pub profiles: Vec<Profile>,
-    #[deprecated = "ask=>api_client later 7102"]
-    pub ask: Ask,
+    pub api_client: ApiClient,
     /// The names of the controllers to run. `None` runs all.
     pub only: Option<&'static [&'static str]>,
 }

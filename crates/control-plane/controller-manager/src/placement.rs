@@ -9,7 +9,7 @@ use kontiki_kinds::core::pod;
 use kontiki_registry::{Component, set_pod_condition};
 use kontiki_scheduler::{Decision, PodRef};
 use kontiki_scheme::kind::Subresource;
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::{Object, Op};
 use serde_json::{Value, json};
 
@@ -162,8 +162,8 @@ async fn preempt(scheduler: &mut Component, victim: &Object) -> Result<Vec<Op>, 
         let old = victim.clone();
         set_pod_condition(victim, condition, &now);
         let manager = kontiki_registry::Actor::Scheduler.field_manager();
-        Writer::new(&pod::KIND, manager, &now)
-            .to(Some(Subresource::Status))
+        FieldManager::new(&pod::KIND, manager, &now)
+            .with_subresource(Some(Subresource::Status))
             .update(Some(&old), victim);
     };
     scheduler

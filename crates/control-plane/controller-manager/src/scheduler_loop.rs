@@ -18,7 +18,7 @@ use kontiki_base::random::Random;
 use kontiki_controllers::{EventRecord, PartialPod};
 use kontiki_registry::{Actor, Component};
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
-use kontiki_scheduler::{Decision, Object, PodRef, RESOURCES, Scheduler};
+use kontiki_scheduler::{Decision, Object, PodRef, Scheduler, WATCHED_RESOURCES};
 use kontiki_state::{EventKind, OpResult, Proposal};
 use serde::de::DeserializeOwned;
 
@@ -131,7 +131,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
     options: Options,
     leader_term: LeaderTerm,
 ) -> Ended {
-    let resources = RESOURCES.map(Arc::from);
+    let resources = WATCHED_RESOURCES.map(Arc::from);
     let feed = Feed::start(backend.store(), &resources);
     let scheduler = Scheduler::new(options.profiles.clone());
     let mut this = Loop {
@@ -184,7 +184,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             FeedUpdate::Relist => {
                 self.scheduler = Scheduler::new(self.options.profiles.clone());
                 self.sweep = Sweep::default();
-                self.sweep.add(RESOURCES.map(Arc::from));
+                self.sweep.add(WATCHED_RESOURCES.map(Arc::from));
                 self.has_unknown_bindings = true;
                 return;
             }
@@ -204,7 +204,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         if self.has_unknown_bindings {
             return;
         }
-        let ready = self.scheduler.with_volumes(self.monotonic_ms());
+        let ready = self.scheduler.take_ready_bindings(self.monotonic_ms());
         for ready in ready.chunks(limits::BINDINGS_PER_PROPOSAL) {
             self.send(ready).await;
         }
@@ -247,7 +247,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                 }
                 Decision::Bind { pod, .. } if placement.waits => Purpose::Volumes(pod.uid.clone()),
                 Decision::Bind { pod, .. } => {
-                    let grants = self.scheduler.take_grants(&pod.uid);
+                    let grants = self.scheduler.take_claim_updates(&pod.uid);
                     if !grants.is_empty() {
                         with_devices.push(Binding {
                             pod: pod.clone(),

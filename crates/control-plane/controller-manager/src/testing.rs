@@ -24,7 +24,9 @@ pub fn options() -> Options {
         admission: Arc::new(kontiki_registry::AdmitAll),
         service_ranges: Default::default(),
         profiles: Vec::new(),
-        ask: Arc::new(|_| Box::pin(std::future::ready(Err("no API in this test".to_owned())))),
+        api_client: Arc::new(|_| {
+            Box::pin(std::future::ready(Err("no API in this test".to_owned())))
+        }),
         only: None,
     }
 }

@@ -171,7 +171,7 @@ impl Commit<'_> {
                 revision,
                 grace_seconds,
                 propagation,
-                releases,
+                removes_finalizer: releases,
             } => {
                 let Some(stored) = component.snapshot().get(&key).filter(|stored| {
                     stored.header.uid == uid

@@ -22,13 +22,13 @@ use std::sync::Arc;
 pub use auth::ca_publisher::FRONT_PROXY_NAME;
 pub use auth::certificates::{Certificate, CertificateSigner};
 pub use controllers::{CONTROLLERS, map_object};
-pub use framework::api_request::{ApiResponse, ApiResponses, Question};
+pub use framework::api_request::{ApiRequest, ApiResponse, ApiResponses};
 pub use framework::partial_pod::PartialPod;
 pub use framework::plan::{CreateReport, EventRecord, Plan, Propagation, Write};
 pub use framework::view::{Settings, Stored, View, served_kinds, typed, with_metadata};
 use kontiki_base::resources::{NAMESPACES, PODS};
 use kontiki_state::Object;
-pub use network::gateway_api::Around;
+pub use network::gateway_api::SnapshotResolver;
 pub use workloads::daemon_set::tolerate;
 
 /// The key that a controller reconciles. Controllers that always consider the whole cluster have a single key.

@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kontiki_apimachinery::scheduling::STANDING;
-use kontiki_apimachinery::volumes::{is_for, volume_of};
+use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
+use kontiki_apimachinery::volumes::{claim_volume_name, is_reserved_for};
 use kontiki_base::resources::{
     NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, SECRETS,
 };
@@ -86,7 +86,7 @@ fn claims(
         .filter(|key| &*key.resource == PERSISTENT_VOLUME_CLAIMS)
         .filter_map(|key| {
             let claim = snapshot.get(key)?.typed::<PersistentVolumeClaim>().ok()?;
-            let volume = Key::new(PERSISTENT_VOLUMES, "", volume_of(&claim));
+            let volume = Key::new(PERSISTENT_VOLUMES, "", claim_volume_name(&claim));
             (!volume.name.is_empty()).then_some((claim, volume))
         })
 }
@@ -97,7 +97,7 @@ fn bound_volumes(snapshot: &Snapshot, references: &References) -> Vec<Arc<Object
     let volume = |(claim, key): (Arc<PersistentVolumeClaim>, Key)| {
         let found = snapshot.get(&key)?;
         let volume = found.typed::<PersistentVolume>().ok()?;
-        is_for(&volume, &claim).then_some(found)
+        is_reserved_for(&volume, &claim).then_some(found)
     };
     claims(snapshot, references).filter_map(volume).collect()
 }
@@ -167,7 +167,7 @@ impl SentObjects {
         }
         self.labels_and_taints = json.clone();
         let mut change = change(&node, json);
-        change.resource = STANDING.to_owned();
+        change.resource = OWN_NODE_RESOURCE.to_owned();
         Some(change)
     }
 
@@ -181,7 +181,7 @@ impl SentObjects {
         self.objects.retain(|key, _| desired.contains_key(key));
         for (key, object) in desired {
             if self.objects.insert(key.clone(), object.revision) != Some(object.revision) {
-                changes.push(change(object, object.lean_json()));
+                changes.push(change(object, object.json_without_managed_fields()));
             }
         }
         changes

@@ -182,7 +182,8 @@ async fn operations(
 
 /// Whether the same update could be accepted later. An invalid or oversized one never is.
 fn may_be_temporary(rejection: &Status) -> bool {
-    !rejection.is_own(Reason::Invalid) && rejection.reason != Reason::RequestEntityTooLarge
+    !rejection.has_local_reason(Reason::Invalid)
+        && rejection.reason != Reason::RequestEntityTooLarge
 }
 
 /// Requeues the updates that conflicted with another writer, and returns whether there were any.

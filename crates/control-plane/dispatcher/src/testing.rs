@@ -135,7 +135,9 @@ impl ReplicatedStore for Replica {
         _: Lane,
     ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         async move {
-            proposal.admissible().map_err(|_| ProposeError::TooLarge)?;
+            proposal
+                .check_limits()
+                .map_err(|_| ProposeError::TooLarge)?;
             if let Some(error) = self.cluster.errors.lock().pop_front() {
                 return Err(error);
             }

@@ -19,7 +19,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::{self, BoxStream};
 use kontiki_apiserver::{Frame, Tunnel};
-use kontiki_base::concurrency::{Place, Places};
+use kontiki_base::concurrency::{ConcurrencyLimiter, Permit};
 use kontiki_base::limits::{self, TUNNEL_CHUNKS};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
@@ -61,7 +61,7 @@ struct PendingTunnel {
 pub(crate) struct Tunnels {
     pending: Mutex<HashMap<String, PendingTunnel>>,
     /// Each tunnel holds a permit for as long as it is open.
-    pub(crate) limiter: Arc<Places>,
+    pub(crate) limiter: Arc<ConcurrencyLimiter>,
 }
 
 impl Tunnels {
@@ -69,7 +69,7 @@ impl Tunnels {
         let (total, per_user) = (limits::TUNNELS, limits::TUNNELS_PER_USER);
         Self {
             pending: Mutex::default(),
-            limiter: Places::new("tunnels", total, per_user, &METRICS.tunnels),
+            limiter: ConcurrencyLimiter::new("tunnels", total, per_user, &METRICS.tunnels),
         }
     }
 
@@ -104,7 +104,7 @@ impl Drop for PendingGuard<'_> {
 pub(crate) async fn open(
     replica: &ReplicaState,
     node: &str,
-    permit: Place,
+    permit: Permit,
     request: Open,
 ) -> Result<Tunnel, Status> {
     let tunnels = &replica.tunnels;
@@ -124,7 +124,7 @@ pub(crate) async fn open(
         tunnel_id,
         server_endpoint,
         request: Some(request),
-        traceparent: trace::header().unwrap_or_default(),
+        traceparent: trace::traceparent().unwrap_or_default(),
     };
     match send_request(replica, node, message.clone()) {
         Some(sent) => sent?,
@@ -170,9 +170,9 @@ async fn wait_until_ready(node: &str, opened: &mut Opened) -> Result<(), Status>
 }
 
 /// The tunnel's frames up to its end. Dropping them ends the agent's stream too.
-fn into_tunnel(opened: Opened, permit: Place) -> Tunnel {
+fn into_tunnel(opened: Opened, permit: Permit) -> Tunnel {
     let state = Some((opened.incoming, permit));
-    let next = |state: Option<(Incoming, Place)>| async move {
+    let next = |state: Option<(Incoming, Permit)>| async move {
         let (mut incoming, permit) = state?;
         loop {
             let message = match incoming.next().await? {

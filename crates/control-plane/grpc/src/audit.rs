@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 
 use axum::extract::ConnectInfo;
 use kontiki_apiserver::User;
-use kontiki_apiserver::audit::{About, Auditor, Received, Trail, source_ips};
+use kontiki_apiserver::audit::{
+    AuditAttributes, AuditContext, Auditor, ReceivedRequest, source_ips,
+};
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::status::Status;
 use tonic::Request;
@@ -13,11 +15,11 @@ use tonic::metadata::MetadataMap;
 /// The maximum length of an audit ID that a client provides.
 const MAX_ID_LENGTH: usize = 64;
 
-pub fn received<T>(method: &str, request: &Request<T>, user: Option<User>) -> Received {
+pub fn received<T>(method: &str, request: &Request<T>, user: Option<User>) -> ReceivedRequest {
     let text = |name: &str| request.metadata().get(name)?.to_str().ok();
     let client_id = text("audit-id").filter(|id| !id.is_empty() && id.len() <= MAX_ID_LENGTH);
     let peer = request.extensions().get::<ConnectInfo<SocketAddr>>();
-    Received {
+    ReceivedRequest {
         audit_id: client_id.map_or_else(|| SystemRandom.uuid(), str::to_owned),
         uri: method.to_owned(),
         user,
@@ -31,7 +33,7 @@ pub fn received<T>(method: &str, request: &Request<T>, user: Option<User>) -> Re
 }
 
 /// Returns the audit ID to the client, like the `Audit-Id` header of REST.
-pub fn add_id_to_response(trail: &Trail, metadata: &mut MetadataMap) {
+pub fn add_id_to_response(trail: &AuditContext, metadata: &mut MetadataMap) {
     if let Some(id) = trail.id().and_then(|id| id.parse().ok()) {
         metadata.insert("audit-id", id);
     }
@@ -50,10 +52,10 @@ pub fn authentication_failed<T>(
     } else {
         "Authentication failed, no credentials provided"
     };
-    let about = || About {
+    let about = || AuditAttributes {
         verb: "post".into(),
         target: None,
     };
     let trail = auditor.begin_unknown(received(method, request, None));
-    trail.refused(about, status, message);
+    trail.record_unauthenticated(about, status, message);
 }

@@ -56,7 +56,7 @@ async fn run_one(
     context: &Context,
     operation: Option<Operation>,
 ) -> proto::BatchResult {
-    let context = &context.part();
+    let context = &context.for_batch_item();
     let outcome = match operation {
         Some(Operation::Create(create)) => object::create(interceptor, context, create)
             .await

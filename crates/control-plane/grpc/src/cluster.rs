@@ -385,7 +385,7 @@ impl ClusterService for Service {
             .save_snapshot(now_unix_ms, self.authority.keys())
             .await
             .map_err(to_status)?;
-        context.audit.started(200);
+        context.audit.response_started(200);
         let responses = chunks.map(move |chunk| {
             // The audit record is completed when the stream is dropped.
             let _held = &context;

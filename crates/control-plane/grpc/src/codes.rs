@@ -24,8 +24,7 @@ const CORRECTIONS: [(&str, Code, Code); 2] = [
 ];
 
 /// Adds the correction to all services of a router.
-#[deprecated = "refined=>correct_status_codes later 7101"]
-pub fn refined(services: Router) -> Router {
+pub fn correct_status_codes(services: Router) -> Router {
     services.layer(map_response(correct))
 }
 

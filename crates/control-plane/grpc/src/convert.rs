@@ -1,6 +1,6 @@
 //! Conversions between gRPC messages and the types of the API server.
 
-use kontiki_apiserver::{Answer, Target, WriteOptions};
+use kontiki_apiserver::{ResponseObject, Target, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use kontiki_kinds::Kinds;
 use kontiki_proto::api as proto;
@@ -25,9 +25,11 @@ pub fn target(kinds: &Kinds, reference: Option<proto::ObjectRef>) -> Result<Targ
     let subresource = match reference.subresource.as_str() {
         "" => None,
         // Logs and connections are byte streams, which only REST serves.
-        name => match Subresource::by_name(name).filter(|subresource| kind.has(*subresource)) {
+        name => match Subresource::from_name(name)
+            .filter(|subresource| kind.has_subresource(*subresource))
+        {
             Some(Subresource::Log) | None => return Err(not_found()),
-            Some(connection) if connection.connects() => return Err(not_found()),
+            Some(connection) if connection.is_connect() => return Err(not_found()),
             subresource => subresource,
         },
     };
@@ -102,11 +104,11 @@ pub fn object(kind: &Kind, object: &Object) -> proto::Object {
 }
 
 /// Converts the result of a verb. Returns `None` if it is only a `Status` of success.
-pub fn to_proto_result(target: &Target, result: &Answer) -> Option<proto::Object> {
+pub fn to_proto_result(target: &Target, result: &ResponseObject) -> Option<proto::Object> {
     let json = match result {
-        Answer::Object(stored) => return Some(object(&target.kind, stored)),
-        Answer::Rendered(json) if json["kind"] == "Status" => return None,
-        Answer::Rendered(json) => json,
+        ResponseObject::Object(stored) => return Some(object(&target.kind, stored)),
+        ResponseObject::Rendered(json) if json["kind"] == "Status" => return None,
+        ResponseObject::Rendered(json) => json,
     };
     let metadata = |name: &str| json["metadata"][name].as_str().unwrap_or("");
     let mut reference = reference(&target.kind, metadata("namespace"), metadata("name"));

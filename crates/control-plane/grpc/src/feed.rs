@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kontiki_apiserver::feed::{Fed, Start};
+use kontiki_apiserver::watch::feed::{FeedChunk, Start};
 use kontiki_base::status::Status;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::feed_event::Type;
@@ -14,7 +14,7 @@ pub fn decode_start(request: &proto::FeedRequest) -> Result<Start, Status> {
     match request.start() {
         ProtoStart::Oldest => Ok(Start::Oldest),
         ProtoStart::After => Ok(Start::After(request.revision)),
-        ProtoStart::Present => Ok(Start::Present),
+        ProtoStart::Present => Ok(Start::CurrentState),
         ProtoStart::Unspecified => Err(Status::bad_request("start: Required value")),
     }
 }
@@ -24,11 +24,11 @@ pub fn encode_start(start: Start) -> (ProtoStart, u64) {
     match start {
         Start::Oldest => (ProtoStart::Oldest, 0),
         Start::After(revision) => (ProtoStart::After, revision),
-        Start::Present => (ProtoStart::Present, 0),
+        Start::CurrentState => (ProtoStart::Present, 0),
     }
 }
 
-pub fn encode_chunk(chunk: Fed) -> proto::FeedResponse {
+pub fn encode_chunk(chunk: FeedChunk) -> proto::FeedResponse {
     proto::FeedResponse {
         floor: 0,
         objects: chunk
@@ -73,10 +73,13 @@ fn encode_object(object: &Object) -> proto::FeedObject {
     }
 }
 
-pub fn decode_chunk(resource: &Arc<str>, response: proto::FeedResponse) -> Result<Fed, Status> {
+pub fn decode_chunk(
+    resource: &Arc<str>,
+    response: proto::FeedResponse,
+) -> Result<FeedChunk, Status> {
     let objects = response.objects.into_iter();
     let events = response.events.into_iter();
-    Ok(Fed {
+    Ok(FeedChunk {
         objects: objects
             .map(|message| object(resource, message))
             .collect::<Result<_, _>>()?,
@@ -174,7 +177,7 @@ mod tests {
             object: stored(9),
             previous: Some(stored(8)),
         };
-        let chunk = Fed {
+        let chunk = FeedChunk {
             objects: vec![stored(7)],
             events: vec![sent],
             revision: 11,
@@ -201,7 +204,7 @@ mod tests {
 
     #[test]
     fn start_positions_round_trip() {
-        for position in [Start::Oldest, Start::After(5), Start::Present] {
+        for position in [Start::Oldest, Start::After(5), Start::CurrentState] {
             let (kind, revision) = encode_start(position);
             let request = proto::FeedRequest {
                 start: kind.into(),

@@ -16,9 +16,9 @@ use http::Request as HttpRequest;
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use kontiki_apiserver::ApiServer;
+use kontiki_apiserver::authn::revocation::{CHANGES_PATH, TrackedIo};
 use kontiki_apiserver::authn::{PeerCert, user_of_cert};
-use kontiki_apiserver::relay::{GATEWAYS, TakesOver};
-use kontiki_apiserver::revocation::{CHANGES_PATH, TrackedIo};
+use kontiki_apiserver::watch::relay::{GATEWAYS, GatewayContinuesWatch};
 use kontiki_base::limits::{GATEWAY_STREAM_BYTES, HANDSHAKE_TIMEOUT, RPC_MESSAGE_BYTES};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
@@ -33,7 +33,7 @@ use tower::ServiceExt as _;
 
 use crate::cluster::revocations;
 use crate::error::to_tonic;
-use crate::join::{self, JoinAuthority, Renew};
+use crate::join::{self, CertificateRenewal, JoinAuthority};
 use crate::{feed, pipe};
 
 /// Creates the service. `rest` serves the forwarded requests.
@@ -96,7 +96,7 @@ impl Service {
         };
         let cert = (!forwarded.certificate.is_empty()).then_some(forwarded.certificate);
         if let Some(der) = &cert
-            && !self.authority.is_client(der)
+            && !self.authority.is_trusted_client(der)
         {
             let now_unix_ms = self.api.options().clock.unix_ms();
             let PeerCert(cert) = PeerCert::new(der.clone());
@@ -138,7 +138,7 @@ impl Client {
             extensions.insert(ConnectInfo(peer));
         }
         if self.takes_over {
-            extensions.insert(TakesOver);
+            extensions.insert(GatewayContinuesWatch);
         }
     }
 }
@@ -225,11 +225,11 @@ impl GatewayService for Service {
         let kind = kind.ok_or_else(unknown).map_err(to_status)?;
         let opened = self.api.feed(kind, start).await.map_err(to_status)?;
         let head = proto::FeedResponse {
-            floor: opened.floor,
+            floor: opened.start_revision,
             ..proto::FeedResponse::default()
         };
         let chunks = opened
-            .pieces
+            .chunks
             .map(move |chunk| chunk.map(feed::encode_chunk).map_err(to_status));
         let head = futures::stream::once(future::ready(Ok(head)));
         Ok(Response::new(Box::pin(head.chain(chunks))))
@@ -242,7 +242,7 @@ impl GatewayService for Service {
         let PeerCert(cert) = self.authorize(&request)?;
         let peer = join::peer(&request);
         let proto::RenewCertificateRequest { csr_pem, ca_digest } = request.into_inner();
-        let renewal = Renew {
+        let renewal = CertificateRenewal {
             cert_der: cert.der.to_vec(),
             csr_pem,
             ca_digest,

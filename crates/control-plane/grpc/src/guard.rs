@@ -27,8 +27,7 @@ pub const MAX_OPEN_MESSAGE_BYTES: usize = 64 * 1024;
 const OPEN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Adds the guard to all services of a router.
-#[deprecated = "guarded=>require_authentication later 7102"]
-pub fn guarded(services: Router, api: ApiServer) -> Router {
+pub fn require_authentication(services: Router, api: ApiServer) -> Router {
     services.layer(from_fn_with_state(CallInterceptor::new(api), guard))
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_apiserver::audit::Trail;
+use kontiki_apiserver::audit::AuditContext;
 use kontiki_apiserver::authn::{Credentials, PeerCert};
 use kontiki_apiserver::{ApiServer, Context, Impersonation, Seat, Target, User};
 use kontiki_base::metrics::{METRICS, observe_request};
@@ -85,7 +85,7 @@ impl CallInterceptor {
         METRICS.api_requests_total.inc();
         let user = self.authenticate(method, request).await?;
         let auditor = self.api.options().auditor.as_ref();
-        let audit = auditor.map_or_else(Trail::default, |auditor| {
+        let audit = auditor.map_or_else(AuditContext::default, |auditor| {
             auditor.begin_unknown(audit::received(method, request, Some(user.clone())))
         });
         let user = self
@@ -123,7 +123,7 @@ impl CallInterceptor {
             bearer,
         };
         self.api
-            .authenticate_surely(credentials)
+            .authenticate_with_refresh(credentials)
             .await
             .map_err(|status| {
                 if let Some(auditor) = &self.api.options().auditor {
@@ -138,7 +138,7 @@ impl CallInterceptor {
         &self,
         user: User,
         metadata: &MetadataMap,
-        audit: &Trail,
+        audit: &AuditContext,
     ) -> Result<User, Status> {
         let fields = metadata.iter().filter_map(|entry| match entry {
             KeyAndValueRef::Ascii(key, value) => Some((key.as_str(), value.as_bytes())),
@@ -148,7 +148,7 @@ impl CallInterceptor {
             None => Ok(user),
             Some(impersonation) => {
                 let impersonated = self.api.impersonate(&user, impersonation)?;
-                audit.impersonates(&impersonated);
+                audit.set_impersonated_user(&impersonated);
                 Ok(impersonated)
             }
         }
@@ -162,7 +162,9 @@ impl CallInterceptor {
     ) -> Result<Option<Seat>, Status> {
         let target = attributes.target.as_ref();
         let (verb, method, page_size) = (attributes.verb, attributes.method, attributes.page_size);
-        let seating = self.api.take_seat(context, verb, method, target, page_size);
+        let seating = self
+            .api
+            .acquire_seat(context, verb, method, target, page_size);
         seating.await.1
     }
 

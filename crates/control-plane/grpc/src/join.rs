@@ -11,9 +11,9 @@ use std::time::Duration;
 use axum::extract::ConnectInfo;
 use futures::future::BoxFuture;
 use kontiki_apiserver::User;
-use kontiki_apiserver::audit::{Auditor, Trail};
+use kontiki_apiserver::audit::{AuditContext, Auditor};
 use kontiki_apiserver::authn::PeerCert;
-use kontiki_apiserver::revocation::OpenConnections;
+use kontiki_apiserver::authn::revocation::OpenConnections;
 use kontiki_base::clock::SharedClock;
 use kontiki_base::status::{Reason, Status};
 use kontiki_proto::cluster as proto;
@@ -97,8 +97,7 @@ pub struct ClientIdentity {
 
 /// A client's request to renew its certificate.
 #[derive(Debug, Clone)]
-#[deprecated = "Renew=>CertificateRenewal later 7103"]
-pub struct Renew {
+pub struct CertificateRenewal {
     /// The certificate that the client presented in the TLS handshake.
     pub cert_der: Vec<u8>,
     /// Empty if the client only wants the current CAs.
@@ -159,7 +158,7 @@ pub trait JoinAuthority: Send + Sync + 'static {
     fn join_gateway(&self, request: JoinGateway) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
     /// Renews the certificate of a client that has authenticated with the current one, with the same name and hosts. Without a
     /// certificate request, only the authorities are returned.
-    fn renew(&self, request: Renew) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
+    fn renew(&self, request: CertificateRenewal) -> BoxFuture<'_, Result<ClientIdentity, Status>>;
     /// This replica's certificates, and the gateways that are known to use outdated CAs.
     fn certificates(&self) -> proto::ReplicaCertificates;
     /// The latest step of a CA rotation, or `None` if the CAs have never been rotated.
@@ -167,8 +166,7 @@ pub trait JoinAuthority: Send + Sync + 'static {
     /// Takes the next step of a CA rotation, and returns its name.
     fn rotate(&self) -> BoxFuture<'_, Result<String, Status>>;
     /// Whether the API port would accept this client certificate.
-    #[deprecated = "is_client=>is_trusted_client later 7104"]
-    fn is_client(&self, cert_der: &[u8]) -> bool;
+    fn is_trusted_client(&self, cert_der: &[u8]) -> bool;
     /// The open connections that are closed when their client certificate becomes invalid.
     fn connections(&self) -> OpenConnections;
     fn join_server(&self, request: JoinServer) -> BoxFuture<'_, Result<ServerIdentity, Status>>;
@@ -204,7 +202,7 @@ impl Service {
     }
 
     /// Begins the audit record of a join. The user is anonymous, and the token is not recorded.
-    fn begin_audit<T>(&self, method: &str, request: &Request<T>) -> Trail {
+    fn begin_audit<T>(&self, method: &str, request: &Request<T>) -> AuditContext {
         let anonymous = || User {
             name: "system:anonymous".into(),
             groups: vec!["system:unauthenticated".into()],
@@ -212,7 +210,7 @@ impl Service {
         };
         self.auditor
             .as_ref()
-            .map_or_else(Trail::default, |auditor| {
+            .map_or_else(AuditContext::default, |auditor| {
                 auditor.begin_unknown(audit::received(method, request, Some(anonymous())))
             })
     }
@@ -220,7 +218,7 @@ impl Service {
     /// Runs a join under the per-address limit on failures, and completes its audit record.
     async fn run_throttled<T>(
         &self,
-        trail: &Trail,
+        trail: &AuditContext,
         peer: Option<SocketAddr>,
         fields: &[String],
         join: BoxFuture<'_, Result<T, Status>>,
@@ -367,7 +365,7 @@ impl JoinService for Service {
         let proto::RenewCertificateRequest { csr_pem, ca_digest } = request.into_inner();
         let fields = [csr_pem.clone(), ca_digest.clone()];
         let renew: BoxFuture<'_, _> = match cert {
-            Some(PeerCert(cert)) => self.authority.renew(Renew {
+            Some(PeerCert(cert)) => self.authority.renew(CertificateRenewal {
                 cert_der: cert.der.to_vec(),
                 csr_pem,
                 ca_digest,

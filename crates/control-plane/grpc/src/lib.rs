@@ -30,13 +30,13 @@ use std::sync::Arc;
 pub use cluster::backups::service as backup_service;
 pub use cluster::revocations::has_outdated_replica;
 pub use cluster::{free_space, running_voters};
-pub use codes::refined;
+pub use codes::correct_status_codes;
 pub use error::to_tonic;
 pub use gateway::service as gateway_service;
-pub use guard::guarded;
+pub use guard::require_authentication;
 pub use join::{
-    ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
-    ServerIdentity, TokenInfo,
+    CertificateRenewal, ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Role,
+    RotationStep, ServerIdentity, TokenInfo,
 };
 use kontiki_apiserver::ApiServer;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
@@ -45,7 +45,7 @@ use kontiki_proto::api::object_service_server::ObjectServiceServer;
 use kontiki_proto::cluster::cluster_service_server::ClusterServiceServer;
 use kontiki_proto::cluster::join_service_server::JoinServiceServer;
 use kontiki_proto::cluster::revocation_service_server::RevocationServiceServer;
-pub use replicas::{only_with_leader, service as replica_service};
+pub use replicas::{require_leader, service as replica_service};
 use tokio::sync::watch::Receiver;
 use tonic::service::Routes;
 

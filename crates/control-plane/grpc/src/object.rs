@@ -2,7 +2,7 @@
 
 use kontiki_apiserver::{
     Body, Context, DeleteOptions, GetOptions, ListOptions, PatchType, Propagation, Target,
-    shown_item,
+    convert_item,
 };
 use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_base::status::Status;
@@ -82,7 +82,7 @@ async fn get(
         resource_version: read_revision(request.allow_stale),
     };
     let result = interceptor.api.get(context, &target, &options).await?;
-    context.audit.answers(|| result.json());
+    context.audit.record_response(|| result.json());
     Ok(proto::GetResponse {
         object: to_proto_result(&target, &result),
     })
@@ -113,7 +113,7 @@ async fn list(
     };
     let page = interceptor.api.list(context, &target, &options).await?;
     let objects = page.items.iter().map(|item| {
-        let shown = shown_item(&target.kind, item);
+        let shown = convert_item(&target.kind, item);
         object(&target.kind, shown.as_ref().unwrap_or(item))
     });
     Ok(proto::ListResponse {
@@ -136,7 +136,7 @@ pub async fn create(
     let body = Body::from_json(&request.json)?;
     let api = &interceptor.api;
     let written = api.create(context, &target, body, &options).await?;
-    context.audit.answers(|| written.object.json());
+    context.audit.record_response(|| written.object.json());
     Ok(proto::CreateResponse {
         object: to_proto_result(&target, &written.object),
         warnings: written.warnings,
@@ -153,7 +153,7 @@ pub async fn update(
     let body = Body::from_json(&request.json)?;
     let api = &interceptor.api;
     let written = api.update(context, &target, body, &options).await?;
-    context.audit.answers(|| written.object.json());
+    context.audit.record_response(|| written.object.json());
     Ok(proto::UpdateResponse {
         object: to_proto_result(&target, &written.object),
         warnings: written.warnings,
@@ -177,7 +177,7 @@ async fn patch(
     let body = Body::from_json(&request.patch)?;
     let api = &interceptor.api;
     let written = api.patch(context, &target, format, body, &options).await?;
-    context.audit.answers(|| written.object.json());
+    context.audit.record_response(|| written.object.json());
     Ok(proto::PatchResponse {
         object: to_proto_result(&target, &written.object),
         warnings: written.warnings,
@@ -200,7 +200,7 @@ async fn apply(
     let body = Body::from_json(&request.json)?;
     let api = &interceptor.api;
     let written = api.patch(context, &target, format, body, &options).await?;
-    context.audit.answers(|| written.object.json());
+    context.audit.record_response(|| written.object.json());
     Ok(proto::ApplyResponse {
         object: to_proto_result(&target, &written.object),
         warnings: written.warnings,
@@ -218,7 +218,7 @@ pub async fn delete(
         .await?;
     let (target, options) = parse_delete(&kinds, request)?;
     let written = interceptor.api.delete(context, &target, &options).await?;
-    context.audit.answers(|| written.object.json());
+    context.audit.record_response(|| written.object.json());
     Ok(proto::DeleteResponse {
         object: to_proto_result(&target, &written.object),
     })

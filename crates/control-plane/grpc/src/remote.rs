@@ -12,8 +12,8 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
-use kontiki_apiserver::feed::{Feed, Start};
-use kontiki_apiserver::relay::{Client, Io, Replicas};
+use kontiki_apiserver::watch::feed::{Feed, Start};
+use kontiki_apiserver::watch::relay::{Client, Io, Replicas};
 use kontiki_base::backoff::Backoff;
 use kontiki_base::limits::{GATEWAY_STREAM_BYTES, RPC_MESSAGE_BYTES};
 use kontiki_base::metrics::METRICS;
@@ -46,15 +46,14 @@ const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::fr
 const RECHECK_PERIOD: Duration = Duration::from_secs(10);
 
 /// A gateway's client for the replicas of a cluster.
-#[deprecated = "Remote=>RemoteReplicas later 7105"]
-pub struct Remote {
+pub struct RemoteReplicas {
     picker: Arc<ReplicaPicker>,
     /// The connections for requests, by `host:port`.
     pools: Mutex<HashMap<String, Arc<ConnectionPool>>>,
     identity: Arc<ArcSwap<Identity>>,
 }
 
-impl Remote {
+impl RemoteReplicas {
     pub fn new(picker: Arc<ReplicaPicker>, identity: Identity) -> Self {
         Self {
             picker,
@@ -64,14 +63,12 @@ impl Remote {
     }
 
     /// Adds the endpoints from a certificate renewal. They are the only source if the replicas do not support `ReplicaService`.
-    #[deprecated = "learn=>learn_endpoints later 7106"]
-    pub fn learn(&self, endpoints: &[String]) {
-        self.picker.learn(endpoints);
+    pub fn learn_endpoints(&self, endpoints: &[String]) {
+        self.picker.set_members(endpoints);
     }
 
     /// Replaces the client certificate and the trusted CAs for new connections.
-    #[deprecated = "show=>set_identity later 7107"]
-    pub fn show(&self, identity: Identity) {
+    pub fn set_identity(&self, identity: Identity) {
         if **self.identity.load() == identity {
             return;
         }
@@ -227,14 +224,14 @@ fn overloaded() -> Status {
     Status::new(Reason::TooManyRequests, message).with_retry_after(1)
 }
 
-impl Replicas for Remote {
+impl Replicas for RemoteReplicas {
     fn open(&self, client: Client) -> BoxFuture<'_, Result<Box<dyn Io>, Status>> {
         Box::pin(async move {
             let certificate = client.cert.map(|cert| cert.0.der.clone());
             let forwarded = proto::ForwardedClient {
                 certificate: certificate.unwrap_or_default(),
                 peer_address: client.peer.map(|it| it.to_string()).unwrap_or_default(),
-                takes_over: client.takes_over,
+                takes_over: client.continues_watch,
             };
             // A failed attempt consumes its request stream, so each attempt creates a channel, and the successful one returns it.
             let (senders, mut opened) = mpsc::unbounded_channel();
@@ -298,8 +295,8 @@ impl Replicas for Remote {
                     std::future::ready(feed::decode_chunk(&resource, message))
                 });
             Ok(Feed {
-                floor: head.floor,
-                pieces: Box::pin(chunks),
+                start_revision: head.floor,
+                chunks: Box::pin(chunks),
             })
         })
     }

@@ -71,8 +71,7 @@ impl ReplicaService for Service {
 }
 
 /// Rejects calls from agents, gateways and commands with UNAVAILABLE while this replica has no leader, so that they fail over.
-#[deprecated = "only_with_leader=>require_leader later 7108"]
-pub fn only_with_leader(services: Router, contact: watch::Receiver<Contact>) -> Router {
+pub fn require_leader(services: Router, contact: watch::Receiver<Contact>) -> Router {
     services.layer(from_fn_with_state(contact, check_contact))
 }
 

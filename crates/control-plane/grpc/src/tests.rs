@@ -16,7 +16,7 @@ use tonic::{Code, Request};
 use tonic_types::StatusExt as _;
 use tower::ServiceExt as _;
 
-use crate::{guarded, object_routes};
+use crate::{object_routes, require_authentication};
 
 fn pods(name: &str) -> Option<proto::ObjectRef> {
     Some(proto::ObjectRef {
@@ -72,11 +72,11 @@ fn admin<T>(message: T) -> Request<T> {
 
 /// The object service behind the guard.
 fn guarded_routes(api: ApiServer) -> Router {
-    guarded(object_routes(api.clone()).into_axum_router(), api)
+    require_authentication(object_routes(api.clone()).into_axum_router(), api)
 }
 
 /// Summarizes each audit event: user, verb, resource, stage, code.
-fn recorded(entries: &mut kontiki_apiserver::audit::Entries) -> Vec<String> {
+fn recorded(entries: &mut kontiki_apiserver::audit::AuditReceiver) -> Vec<String> {
     let lines = String::from_utf8(entries.ready_lines()).unwrap();
     let summaries = lines.lines().map(|line| {
         let event: serde_json::Value = serde_json::from_str(line).unwrap();

@@ -55,7 +55,7 @@ pub async fn start(
         to_status(status)
     })?;
     let audit = context.audit.clone();
-    audit.started(200);
+    audit.response_started(200);
     let mut encoder = EventEncoder {
         kind: target.kind.clone(),
         is_synced: resumes,

@@ -20,8 +20,8 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
-use kontiki_apiserver::relay::{GATEWAY_PREFIX, GATEWAYS};
-use kontiki_apiserver::revocation;
+use kontiki_apiserver::authn::revocation;
+use kontiki_apiserver::watch::relay::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_io::files;
 use kontiki_state::Revision;
@@ -68,8 +68,7 @@ pub const SERVER_FILES: [&str; 7] = [
 
 /// A certificate with its key, both in PEM.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "Pair=>CertKeyPair later 4"]
-pub struct Pair {
+pub struct CertKeyPair {
     /// The certificate, followed by its issuer's where a client needs the chain.
     pub cert_pem: String,
     pub key_pem: String,
@@ -77,7 +76,7 @@ pub struct Pair {
 
 /// A certificate authority with its private key.
 pub struct Authority {
-    pair: Pair,
+    pair: CertKeyPair,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -143,8 +142,7 @@ impl Subject {
     }
 
     /// A standalone gateway: a client of the replicas, and a server for `hosts`.
-    #[deprecated = "remote_gateway=>standalone_gateway later 7"]
-    pub fn remote_gateway(name: &str, hosts: Vec<String>) -> Self {
+    pub fn standalone_gateway(name: &str, hosts: Vec<String>) -> Self {
         Self {
             name: format!("{GATEWAY_PREFIX}{name}"),
             groups: vec![GATEWAYS.into()],
@@ -156,8 +154,7 @@ impl Subject {
     }
 
     /// Reads the subject of a client certificate in DER, in order to renew it.
-    #[deprecated = "of_client=>from_client_cert later 5"]
-    pub fn of_client(der: &[u8]) -> Result<Self> {
+    pub fn from_client_cert(der: &[u8]) -> Result<Self> {
         let (_, cert) = x509_parser::parse_x509_certificate(der)
             .map_err(|error| anyhow::anyhow!("malformed certificate: {error}"))?;
         // The API server authenticates by the last common name.
@@ -195,8 +192,7 @@ impl Subject {
     }
 
     /// A replica's API server, for `hosts` and the standard names of the `kubernetes` Service.
-    #[deprecated = "gateway=>api_server later 6"]
-    pub fn gateway(hosts: &[String]) -> Self {
+    pub fn api_server(hosts: &[String]) -> Self {
         let mut all: Vec<String> = [
             "localhost",
             "127.0.0.1",
@@ -227,13 +223,13 @@ impl Authority {
     pub fn generate(name: &str) -> Result<Self> {
         let key = KeyPair::generate()?;
         let cert_pem = authority_params(name).self_signed(&key)?.pem();
-        Self::from_pair(Pair {
+        Self::from_pair(CertKeyPair {
             cert_pem,
             key_pem: key.serialize_pem(),
         })
     }
 
-    pub fn from_pair(pair: Pair) -> Result<Self> {
+    pub fn from_pair(pair: CertKeyPair) -> Result<Self> {
         let key = KeyPair::from_pem(&pair.key_pem).context("the authority's key is unreadable")?;
         let issuer = Issuer::from_ca_cert_pem(&pair.cert_pem, key)
             .context("the authority's certificate is unreadable")?;
@@ -242,7 +238,7 @@ impl Authority {
 
     /// Reads `NAME.crt` and `NAME.key`, or generates and saves them.
     pub fn load_or_generate(dir: &Path, name: &str, common_name: &str) -> Result<Self> {
-        if let Some(pair) = Pair::load(dir, name)? {
+        if let Some(pair) = CertKeyPair::load(dir, name)? {
             return Self::from_pair(pair);
         }
         let authority = Self::generate(common_name)?;
@@ -255,7 +251,7 @@ impl Authority {
         &self.pair.cert_pem
     }
 
-    pub fn pair(&self) -> &Pair {
+    pub fn pair(&self) -> &CertKeyPair {
         &self.pair
     }
 
@@ -266,7 +262,7 @@ impl Authority {
 
     /// Issues a certificate for a new key. A server certificate is followed by the authority's, so that a joining machine can
     /// check the digest in its token.
-    pub fn issue(&self, subject: &Subject) -> Result<Pair> {
+    pub fn issue(&self, subject: &Subject) -> Result<CertKeyPair> {
         let (start, end) = validity::leaf_period();
         self.issue_between(subject, start, end)
     }
@@ -277,12 +273,12 @@ impl Authority {
         subject: &Subject,
         from: impl Into<OffsetDateTime>,
         until: impl Into<OffsetDateTime>,
-    ) -> Result<Pair> {
+    ) -> Result<CertKeyPair> {
         let key = KeyPair::generate()?;
         let mut params = leaf_params(subject)?;
         (params.not_before, params.not_after) = (from.into(), until.into());
         let cert = params.signed_by(&key, &self.issuer)?;
-        Ok(Pair {
+        Ok(CertKeyPair {
             cert_pem: self.chain(subject, &cert.pem()),
             key_pem: key.serialize_pem(),
         })
@@ -306,12 +302,12 @@ impl Authority {
     }
 
     /// Reads `NAME.crt` and `NAME.key`. Issues new ones if they are missing, expire soon, have other hosts or another issuer.
-    pub fn ensure(&self, dir: &Path, name: &str, subject: &Subject) -> Result<Pair> {
+    pub fn ensure(&self, dir: &Path, name: &str, subject: &Subject) -> Result<CertKeyPair> {
         self.ensure_unless(is_due, dir, name, subject)
     }
 
     /// Like `ensure`, but accepts any trusted issuer, because the clients of a server may not know the newest authority yet.
-    pub fn ensure_served(&self, dir: &Path, name: &str, subject: &Subject) -> Result<Pair> {
+    pub fn ensure_served(&self, dir: &Path, name: &str, subject: &Subject) -> Result<CertKeyPair> {
         self.ensure_unless(is_outdated, dir, name, subject)
     }
 
@@ -321,8 +317,8 @@ impl Authority {
         dir: &Path,
         name: &str,
         subject: &Subject,
-    ) -> Result<Pair> {
-        let is_valid = |pair: &Pair| {
+    ) -> Result<CertKeyPair> {
+        let is_valid = |pair: &CertKeyPair| {
             // A join token pins the authority's certificate in the chain, which changes when it is signed again.
             let mut chain = each_pem(&pair.cert_pem).skip(1);
             let has_current_chain = chain.all(|ca| self.cert_pem().contains(ca.trim()));
@@ -334,7 +330,7 @@ impl Authority {
             )
         };
         // An incomplete pair is left from an interrupted write, and is replaced.
-        let old = Pair::load(dir, name).ok().flatten();
+        let old = CertKeyPair::load(dir, name).ok().flatten();
         if let Some(pair) = old.as_ref().filter(|it| is_valid(it).unwrap_or(false)) {
             return Ok(pair.clone());
         }
@@ -347,7 +343,7 @@ impl Authority {
     }
 }
 
-fn has_hosts(pair: &Pair, subject: &Subject) -> Result<bool> {
+fn has_hosts(pair: &CertKeyPair, subject: &Subject) -> Result<bool> {
     let der = first_der(&pair.cert_pem)?;
     let (_, cert) = x509_parser::parse_x509_certificate(&der)?;
     let Some(san) = cert.subject_alternative_name()? else {
@@ -459,7 +455,7 @@ fn leaf_params(subject: &Subject) -> Result<CertificateParams> {
     Ok(params)
 }
 
-impl Pair {
+impl CertKeyPair {
     /// Reads `NAME.crt` and `NAME.key` from a directory; `None` if neither exists.
     pub fn load(dir: &Path, name: &str) -> Result<Option<Self>> {
         let (cert, key) = paths(dir, name);

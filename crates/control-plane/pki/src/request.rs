@@ -1,13 +1,13 @@
 //! Private keys and certificate requests (PKCS#10).
 
 use anyhow::{Context as _, Result};
-use kontiki_apiserver::revocation::key_fingerprint;
+use kontiki_apiserver::authn::revocation::key_fingerprint;
 use rcgen::{
     CertificateParams, CertificateSigningRequestParams, DistinguishedName, KeyPair,
     PublicKeyData as _, SanType,
 };
 
-use super::{Pair, first_der};
+use super::{CertKeyPair, first_der};
 
 /// A new key and a request for it, for a machine that joins.
 pub fn certificate_request() -> Result<(String, String)> {
@@ -55,7 +55,7 @@ impl Request {
     }
 }
 
-impl Pair {
+impl CertKeyPair {
     /// Whether the certificate is for the key. A crash between the writes of the two files can leave a pair for which it is not.
     pub fn is_consistent(&self) -> bool {
         let check = || {

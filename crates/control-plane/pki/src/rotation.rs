@@ -22,7 +22,7 @@ use kontiki_state::{Revision, Snapshot};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Pair, TOKEN_KEY, first_pem,
+    API_CA_NAME, Authority, CertKeyPair, FRONT_PROXY_CA_NAME, PEER_CA_NAME, TOKEN_KEY, first_pem,
 };
 
 /// The name of the cluster setting.
@@ -152,7 +152,7 @@ impl Rotation {
         for (file, _) in AUTHORITIES {
             let (cert, key) = (format!("{file}.crt"), format!("{file}.key"));
             let read = |name| files.get(name).cloned().context("an authority is missing");
-            let pair = Pair {
+            let pair = CertKeyPair {
                 cert_pem: read(&cert)?,
                 key_pem: read(&key)?,
             };
@@ -173,7 +173,7 @@ mod tests {
     use crate::{Subject, first_der, is_signed_by};
 
     fn authority(files: &BTreeMap<String, String>) -> Authority {
-        let pair = Pair {
+        let pair = CertKeyPair {
             cert_pem: files["api-ca.crt"].clone(),
             key_pem: files["api-ca.key"].clone(),
         };

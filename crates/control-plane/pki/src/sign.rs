@@ -10,7 +10,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
-use kontiki_apiserver::revocation::serial_number;
+use kontiki_apiserver::authn::revocation::serial_number;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_controllers::{Certificate, CertificateSigner};
 use kontiki_state::{Revision, Store};

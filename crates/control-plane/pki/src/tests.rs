@@ -10,7 +10,7 @@ fn leaf_certificates_are_kept_until_a_host_or_the_authority_changes() {
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::load_or_generate(dir.path(), "api-ca", "kontiki").unwrap();
     let ensure = |authority: &Authority, host: &str| {
-        let subject = Subject::gateway(&[host.to_owned()]);
+        let subject = Subject::api_server(&[host.to_owned()]);
         authority.ensure(dir.path(), "gateway", &subject).unwrap()
     };
     let first = ensure(&authority, "10.0.0.1");
@@ -49,9 +49,9 @@ fn a_request_gets_the_subject_that_the_server_chose() {
 fn a_gateway_keeps_its_name_and_hosts_when_it_renews() {
     let authority = Authority::generate("kontiki").unwrap();
     let hosts = ["api.example.com".to_owned(), "10.0.0.9".to_owned()];
-    let subject = Subject::remote_gateway("east-1", hosts.to_vec());
+    let subject = Subject::standalone_gateway("east-1", hosts.to_vec());
     let pair = authority.issue(&subject).unwrap();
-    let again = Subject::of_client(&first_der(&pair.cert_pem).unwrap()).unwrap();
+    let again = Subject::from_client_cert(&first_der(&pair.cert_pem).unwrap()).unwrap();
     assert_eq!(again.name, subject.name);
     assert_eq!(again.groups, subject.groups);
     assert!(again.server && again.hosts == hosts);
@@ -66,7 +66,7 @@ fn a_gateway_keeps_its_name_and_hosts_when_it_renews() {
     assert!(!is_outdated(&pair.cert_pem, &both).unwrap());
     assert!(is_outdated(&pair.cert_pem, next.cert_pem()).unwrap());
     let node = authority.issue(&Subject::node("n1")).unwrap();
-    let again = Subject::of_client(&first_der(&node.cert_pem).unwrap()).unwrap();
+    let again = Subject::from_client_cert(&first_der(&node.cert_pem).unwrap()).unwrap();
     assert!(!again.server && again.name == "system:node:n1");
 }
 
@@ -91,13 +91,13 @@ fn a_redated_authority_verifies_what_it_signed_before() {
     let key = KeyPair::generate().unwrap();
     let mut params = authority_params(API_CA_NAME);
     params.not_before = now() + Duration::days(100);
-    let pair = Pair {
+    let pair = CertKeyPair {
         cert_pem: params.self_signed(&key).unwrap().pem(),
         key_pem: key.serialize_pem(),
     };
     let future = Authority::from_pair(pair).unwrap();
     assert!(check_dates(future.cert_pem()).is_err());
-    let (dir, subject) = (tempfile::tempdir().unwrap(), Subject::gateway(&[]));
+    let (dir, subject) = (tempfile::tempdir().unwrap(), Subject::api_server(&[]));
     let leaf = future.ensure(dir.path(), "gateway", &subject).unwrap();
 
     let redated = Authority::from_pair(future.redated().unwrap()).unwrap();

@@ -8,7 +8,7 @@ use kontiki_base::clock::{SharedClock, SystemClock};
 use time::{Duration, OffsetDateTime};
 use x509_parser::parse_x509_certificate;
 
-use super::{Authority, Pair, first_der};
+use super::{Authority, CertKeyPair, first_der};
 
 /// How long a leaf certificate is valid after it is issued.
 pub(super) const LEAF_LIFETIME: Duration = Duration::days(90);
@@ -82,7 +82,7 @@ pub fn date(unix_s: i64) -> String {
 impl Authority {
     /// The same authority with a certificate that is valid now, and at least as long as before. Name and key stay, so all
     /// certificates that it has signed remain valid.
-    pub fn redated(&self) -> Result<Pair> {
+    pub fn redated(&self) -> Result<CertKeyPair> {
         let old_der = first_der(&self.pair.cert_pem)?;
         let (_, old) = parse_x509_certificate(&old_der)?;
         let name = old.subject().iter_common_name().next();
@@ -95,7 +95,7 @@ impl Authority {
             new.subject().as_raw() == old.subject().as_raw(),
             "the authority was not created by Kontiki; replace it with `kontiki certificates rotate`"
         );
-        Ok(Pair {
+        Ok(CertKeyPair {
             cert_pem: cert.pem(),
             key_pem: self.pair.key_pem.clone(),
         })

@@ -12,7 +12,7 @@ use kontiki_base::resources;
 use kontiki_base::status::{Details, Reason, Status};
 use kontiki_kinds::core::node::TOPOLOGY_LABELS;
 use kontiki_kinds::core::pod;
-use kontiki_state::{Members, Object, Snapshot};
+use kontiki_state::{JsonMembers, Object, Snapshot};
 use serde_json::{Value, json};
 
 use crate::encoding::Encoded;
@@ -23,17 +23,17 @@ impl Registry {
     /// Validates an admitted Binding, and applies it to the pod. Like upstream's, a binding gets no managed fields.
     pub fn bind(&self, stored: &Object, binding: &Value) -> Result<Encoded, Status> {
         validate_binding(&stored.key.name, binding)?;
-        check_bindable(stored, Meta::of(binding))?;
+        check_bindable(stored, Meta::new(binding))?;
         let node = text(binding, "/target/name");
         let (bytes, mut header) = (stored.bytes(), stored.header.clone());
-        let mut members = Members::of(&bytes).map_err(malformed)?;
+        let mut members = JsonMembers::parse(&bytes).map_err(malformed)?;
 
         let mut gates = Value::Null;
-        let set_node = |spec: &mut Members<'_>| {
+        let set_node = |spec: &mut JsonMembers<'_>| {
             gates = spec.value("schedulingGates")?;
             spec.set("nodeName", node)
         };
-        members.within("spec", set_node).map_err(malformed)?;
+        members.edit("spec", set_node).map_err(malformed)?;
         if gates.as_array().is_some_and(|gates| !gates.is_empty()) {
             let name = &stored.key.name;
             return Err(binding_conflict(
@@ -60,17 +60,17 @@ impl Registry {
 
         for field in ["annotations", "labels"] {
             if let Some(entries) = binding["metadata"][field].as_object() {
-                let merge = |map: &mut Members<'_>| {
+                let merge = |map: &mut JsonMembers<'_>| {
                     entries
                         .iter()
                         .try_for_each(|(key, value)| map.set(key, value))
                 };
                 members
-                    .within("metadata", |metadata| metadata.within(field, merge))
+                    .edit("metadata", |metadata| metadata.edit(field, merge))
                     .map_err(malformed)?;
             }
         }
-        let added = Meta::of(binding)
+        let added = Meta::new(binding)
             .labels()
             .map(|(key, value)| (key.into(), value.into()));
         let labels: BTreeMap<_, _> = header.labels.drain(..).chain(added).collect();

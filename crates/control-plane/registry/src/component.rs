@@ -10,9 +10,9 @@ use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_scheme::admission::Requester;
-use kontiki_scheme::deletion::{Propagation, is_finished};
+use kontiki_scheme::deletion::{Propagation, is_finalized};
 use kontiki_scheme::kind::{Kind, Subresource};
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::{Value, json};
 
@@ -70,7 +70,7 @@ impl Component {
         object: Value,
         ownership: Ownership,
     ) -> Result<Vec<Op>, Status> {
-        let namespace = Meta::of(&object).namespace().to_owned();
+        let namespace = Meta::new(&object).namespace().to_owned();
         if kind.namespaced()
             && self
                 .snapshot()
@@ -80,7 +80,7 @@ impl Component {
             return Ok(Vec::new());
         }
         let mut object = self.defaulted(kind, object, ownership);
-        let name = Meta::of(&object).name().to_owned();
+        let name = Meta::new(&object).name().to_owned();
         // Before allocation, which would find the addresses of a Service taken by the Service itself.
         if self
             .snapshot()
@@ -105,7 +105,7 @@ impl Component {
         let mut charges = self.charges.clone();
         if has_plugins {
             let write = Attributes {
-                name: Meta::of(&validated.object).name(),
+                name: Meta::new(&validated.object).name(),
                 ..write
             };
             self.admission
@@ -133,12 +133,14 @@ impl Component {
         if new == old {
             return Ok(Vec::new());
         }
-        if Meta::of(&new).is_tracked() {
+        if Meta::new(&new).has_managed_fields() {
             let now = self.registry.timestamp();
-            let writer = Writer::new(kind, self.actor.field_manager(), &now);
+            let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
             match subresource {
-                Some(_) => writer.to(subresource).update(Some(&old), &mut new),
-                None => writer.update_parts(&old, &mut new),
+                Some(_) => writer
+                    .with_subresource(subresource)
+                    .update(Some(&old), &mut new),
+                None => writer.update_with_status(&old, &mut new),
             }
         }
         let write = Attributes {
@@ -162,7 +164,7 @@ impl Component {
                 .validate(&write, Some(&validated.object), &mut charges)
                 .await?;
         }
-        let ops = if is_finished(&validated.object) {
+        let ops = if is_finalized(&validated.object) {
             self.registry.remove(kind, stored, &old)
         } else {
             validated.encode()?.update(stored.revision)
@@ -237,7 +239,7 @@ impl Component {
         output["kind"] = kind.kind().into();
         kind.default(&mut output);
         let now = self.registry.timestamp();
-        let writer = Writer::new(kind, self.actor.field_manager(), &now);
+        let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
         match ownership {
             Ownership::AllFields => writer.update(None, &mut output),
             Ownership::Label(label) => {

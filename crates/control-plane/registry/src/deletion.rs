@@ -33,8 +33,8 @@ impl Registry {
         if let Some(propagation) = propagation {
             deletion::set_propagation(&mut new, propagation);
         }
-        deletion::mark(kind, &mut new, grace_seconds, self.now_ms);
-        if deletion::is_finished(&new) {
+        deletion::mark_deleted(kind, &mut new, grace_seconds, self.now_ms);
+        if deletion::is_finalized(&new) {
             Deletion::Remove
         } else if new == *old {
             Deletion::Unchanged

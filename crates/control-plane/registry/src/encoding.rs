@@ -32,7 +32,7 @@ pub struct Encoded {
 impl Validated {
     /// Fails if the object is too large or too deep for the store.
     pub fn encode(self) -> Result<Encoded, Status> {
-        if Size::of(&self.object).depth > MAX_STORED_DEPTH {
+        if Size::measure(&self.object).depth > MAX_STORED_DEPTH {
             let message = format!("the object would be nested deeper than {MAX_STORED_DEPTH}");
             return Err(Status::bad_request(message));
         }
@@ -138,13 +138,13 @@ pub fn render(
 }
 
 pub fn key_of(kind: &Kind, object: &Value) -> Key {
-    let meta = Meta::of(object);
+    let meta = Meta::new(object);
     Key::new(Arc::clone(kind.resource()), meta.namespace(), meta.name())
 }
 
 /// The fields of an object that selectors, indexes and the garbage collector read without decoding it.
 pub fn header_of(kind: &Kind, object: &Value) -> Header {
-    let meta = Meta::of(object);
+    let meta = Meta::new(object);
     let mut labels: Vec<_> = meta
         .labels()
         .map(|(key, value)| (key.into(), value.into()))

@@ -6,7 +6,7 @@ use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_apimachinery::time;
 use kontiki_base::random::Random;
 use kontiki_base::status::Status;
-use kontiki_scheme::admission::{Admission, Denied, Objects, Requester};
+use kontiki_scheme::admission::{AdmissionContext, Denied, ObjectReader, Requester};
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_state::Snapshot;
 use serde_json::Value;
@@ -60,7 +60,7 @@ impl Registry {
         new: &mut Value,
         old: Option<&Value>,
     ) -> Result<(), Status> {
-        let admission = Admission {
+        let admission = AdmissionContext {
             requester,
             now: &self.timestamp(),
             subresource,
@@ -85,7 +85,7 @@ impl Registry {
 
     /// Generates the name of an object that only has a `generateName`.
     pub(crate) fn assign_name(&self, object: &mut Value) {
-        let meta = Meta::of(object);
+        let meta = Meta::new(object);
         if meta.name().is_empty() && !meta.generate_name().is_empty() {
             let name = generate_name(meta.generate_name(), &*self.random);
             metadata_mut(object).insert("name".into(), name.into());
@@ -94,7 +94,7 @@ impl Registry {
 }
 
 fn denial(kind: &Kind, object: &Value, denied: &Denied) -> Status {
-    let meta = Meta::of(object);
+    let meta = Meta::new(object);
     let name = if meta.name().is_empty() {
         meta.generate_name()
     } else {
@@ -103,7 +103,7 @@ fn denial(kind: &Kind, object: &Value, denied: &Denied) -> Status {
     forbidden(kind.group(), kind.plural(), name, &denied.0)
 }
 
-impl Objects for Registry {
+impl ObjectReader for Registry {
     fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.snapshot.find(resource, namespace, name)?.typed().ok()
     }

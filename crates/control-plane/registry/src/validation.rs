@@ -37,7 +37,7 @@ impl Registry {
         let claims = services::allocate(self, kind, None, &mut object)?;
         let errors = match warnings {
             Some(warnings) => {
-                let (errors, more) = kind.examine(&object);
+                let (errors, more) = kind.validate_create(&object);
                 warnings.extend(more);
                 errors
             }
@@ -59,7 +59,7 @@ impl Registry {
             Some(Subresource::Status) => kind.prepare_status(&mut new, old),
             Some(Subresource::Approval) => kind.prepare_approval(&mut new, old),
             Some(part @ (Subresource::EphemeralContainers | Subresource::Resize)) => {
-                kind.prepare_part(part, &mut new, old)
+                kind.prepare_subresource(part, &mut new, old)
             }
             Some(Subresource::Finalize) => new = with_finalizers_of(old, &new),
             _ => {
@@ -86,7 +86,7 @@ impl Registry {
             || (new["apiVersion"] == kind.api_version() && differs(&new, old, &["metadata"]));
         if subresource.is_none() && differs(&new, old, &["metadata", "status"]) {
             claims = services::allocate(self, kind, Some(old), &mut new)?;
-            kind.count_generation(&mut new, old);
+            kind.update_generation(&mut new, old);
         }
         let mut errors = if has_schema {
             update_errors(kind, subresource, &new, old)
@@ -143,7 +143,7 @@ fn update_errors(
         Some(Subresource::Status) => kind.validate_status(new, old),
         Some(Subresource::Approval) => kind.validate_approval(new, old),
         Some(part @ (Subresource::EphemeralContainers | Subresource::Resize)) => {
-            kind.validate_part(part, new, old)
+            kind.validate_subresource(part, new, old)
         }
         _ => kind.validate(new, Some(old)),
     };

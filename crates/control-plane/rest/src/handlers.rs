@@ -12,10 +12,10 @@ use std::sync::Arc;
 use axum::Router;
 use kontiki_apiserver::ApiServer;
 
-use crate::state::{AppState, GatewayOptions};
+use crate::state::{AppState, RestOptions};
 
 /// Creates the router of the REST API.
-pub fn router(api: ApiServer, options: GatewayOptions) -> Router {
+pub fn router(api: ApiServer, options: RestOptions) -> Router {
     let state = Arc::new(AppState::new(api, options));
     Router::new().fallback(layers::serve).with_state(state)
 }

@@ -9,8 +9,7 @@ use crate::encoding::respond::{self, Response};
 use crate::routing::query::Query;
 
 /// Runs a check. The error is the reason for its failure.
-#[deprecated = "Ask=>CheckFn later 7001"]
-pub type Ask = Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
+pub type CheckFn = Arc<dyn Fn() -> BoxFuture<'static, Result<(), String>> + Send + Sync>;
 
 #[derive(Clone)]
 pub struct Check {
@@ -19,12 +18,11 @@ pub struct Check {
     /// Whether `/livez` includes the check, so that a failure calls for a restart. `/readyz` includes all checks.
     pub live: bool,
     /// The reason for a failure is only logged, because health endpoints need no authentication.
-    pub run: Ask,
+    pub run: CheckFn,
 }
 
 /// Wraps a synchronous check.
-#[deprecated = "at_once=>sync_check later 7002"]
-pub fn at_once(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> Ask {
+pub fn sync_check(check: impl Fn() -> Result<(), String> + Send + Sync + 'static) -> CheckFn {
     Arc::new(move || Box::pin(std::future::ready(check())))
 }
 
@@ -34,7 +32,7 @@ pub async fn serve(checks: &[Check], path: &str, query: &Query) -> Response {
     let ping = Check {
         name: "ping",
         live: true,
-        run: at_once(|| Ok(())),
+        run: sync_check(|| Ok(())),
     };
     let is_included = |check: &&Check| endpoint != "livez" || check.live;
     let checks = std::iter::once(&ping).chain(checks).filter(is_included);

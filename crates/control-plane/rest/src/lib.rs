@@ -20,8 +20,8 @@ mod streams;
 mod tests;
 pub mod tls;
 
-pub use discovery::version::Build;
+pub use discovery::version::BuildInfo;
 pub use handlers::router;
-pub use server::routers::Faces;
-pub use server::{ListenerState, OpenConnections, Places, serve};
-pub use state::GatewayOptions;
+pub use server::routers::Routers;
+pub use server::{ConnectionLimiter, ListenerState, OpenConnections, serve};
+pub use state::RestOptions;

@@ -27,7 +27,7 @@ use axum::extract::{Request, State};
 use axum::middleware::from_fn;
 use definitions::Definitions;
 use http::{Method, StatusCode};
-use kontiki_apiserver::relay::Replicas;
+use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::Status;
 pub use revocations::follow_revocations;
@@ -67,7 +67,7 @@ pub fn router(replicas: Arc<dyn Replicas>) -> Router {
         checks: vec![Check {
             name: "replicas",
             live: false,
-            run: health::at_once(is_connected),
+            run: health::sync_check(is_connected),
         }],
     });
     Router::new()

@@ -22,7 +22,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kontiki_apiserver::authn::PeerCert;
-use kontiki_apiserver::revocation::TrackedIo;
+use kontiki_apiserver::authn::revocation::TrackedIo;
 use kontiki_base::guarded_io::GuardedIo;
 use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, HANDSHAKE_TIMEOUT, STREAM_WINDOW_BYTES, STREAMS_PER_CONNECTION,
@@ -37,9 +37,9 @@ use tower::ServiceExt as _;
 use self::coalescing_writer::CoalescingWriter;
 pub use self::connections::OpenConnections;
 use self::graceful_shutdown::{Draining, end_on_shutdown};
+pub use self::limiter::ConnectionLimiter;
 use self::limiter::ConnectionPermit;
-pub use self::limiter::Places;
-use self::routers::Faces;
+use self::routers::Routers;
 
 /// How long open requests may continue when the server stops. Watches end immediately.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
@@ -61,8 +61,7 @@ const STREAM_SEND_BYTES: usize = 256 * 1024;
 /// State shared by all listeners of a process.
 #[derive(Clone)]
 pub struct ListenerState {
-    #[deprecated = "places=>limiter later 7003"]
-    pub places: Places,
+    pub limiter: ConnectionLimiter,
     pub connections: OpenConnections,
     /// True while the process cannot serve. Watches and streams then end, and connections are closed after their requests, so
     /// that clients connect again and reach another server.
@@ -73,7 +72,7 @@ pub struct ListenerState {
 struct Shared {
     acceptor: TlsAcceptor,
     builder: Builder<TokioExecutor>,
-    routers: Faces,
+    routers: Routers,
     state: ListenerState,
     /// True while the process is unavailable or shutting down.
     draining: watch::Receiver<bool>,
@@ -87,7 +86,7 @@ struct Shared {
 pub fn serve(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
-    routers: Faces,
+    routers: Routers,
     state: ListenerState,
     shutdown: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, ()> {
@@ -97,7 +96,7 @@ pub fn serve(
 async fn accept(
     listener: TcpListener,
     tls: Arc<rustls::ServerConfig>,
-    routers: Faces,
+    routers: Routers,
     state: ListenerState,
     mut shutdown: BoxFuture<'static, ()>,
 ) {
@@ -135,7 +134,7 @@ async fn accept(
             }
         };
         // Too many connections. Closing immediately is cheapest, and clients retry.
-        let Some(permit) = shared.state.places.for_handshake() else {
+        let Some(permit) = shared.state.limiter.for_handshake() else {
             continue;
         };
         // Boxed, because the task would contain it twice.
@@ -215,7 +214,7 @@ async fn serve_connection(
         .peer_certificates()
         .and_then(<[_]>::first)
         .map(|cert| PeerCert::new(Bytes::copy_from_slice(cert)));
-    let Some(_permit) = shared.state.places.after_handshake(permit, cert.is_some()) else {
+    let Some(_permit) = shared.state.limiter.after_handshake(permit, cert.is_some()) else {
         return;
     };
     let (routers, draining) = (shared.routers.clone(), shared.draining.clone());
@@ -344,7 +343,8 @@ mod tests {
         let pki = Pki::new();
         let (cert, key) = pki.issue("localhost");
         let cert = ServerCert::from_pem(&cert.pem(), &key.serialize_pem()).unwrap();
-        let tls = server_config(cert.clone(), ClientCerts::under(&pki.ca.pem()).unwrap()).unwrap();
+        let tls =
+            server_config(cert.clone(), ClientCerts::from_pem(&pki.ca.pem()).unwrap()).unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let router = Router::new().fallback(|request: axum::extract::Request| async move {
@@ -357,7 +357,7 @@ mod tests {
         let (stop, stopped) = tokio::sync::oneshot::channel();
         let unavailable = watch::Sender::new(false);
         let state = ListenerState {
-            places: Places::within(1024),
+            limiter: ConnectionLimiter::for_open_file_limit(1024),
             connections: OpenConnections::default(),
             unavailable: unavailable.subscribe(),
         };

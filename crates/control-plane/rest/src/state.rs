@@ -8,24 +8,23 @@ use kontiki_apiserver::ApiServer;
 use crate::discovery::Discovery;
 use crate::discovery::openapi::OpenApi;
 use crate::discovery::openapi_v2::OpenApiV2;
-use crate::discovery::version::Build;
+use crate::discovery::version::BuildInfo;
 use crate::encoding::watch::FrameCache;
 use crate::health::Check;
 
 #[derive(Default)]
-#[deprecated = "GatewayOptions=>RestOptions later 7008"]
-pub struct GatewayOptions {
+pub struct RestOptions {
     /// The `host:port` that discovery reports as the server's address.
     pub advertise: String,
     /// Reported by `/version`.
-    pub build: Build,
+    pub build: BuildInfo,
     /// The checks behind `/livez` and `/readyz`, in addition to `ping`.
     pub checks: Vec<Check>,
 }
 
 pub struct AppState {
     pub api: ApiServer,
-    pub build: Build,
+    pub build: BuildInfo,
     pub checks: Vec<Check>,
     pub discovery: Discovery,
     pub openapi: OpenApi,
@@ -34,7 +33,7 @@ pub struct AppState {
 }
 
 impl AppState {
-    pub fn new(api: ApiServer, options: GatewayOptions) -> Self {
+    pub fn new(api: ApiServer, options: RestOptions) -> Self {
         Self {
             api,
             build: options.build,

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use tower::ServiceExt as _;
 
 use crate::handlers::router;
-use crate::{Faces, GatewayOptions};
+use crate::{RestOptions, Routers};
 
 const MERGE_PATCH: &str = "application/merge-patch+json";
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
@@ -79,7 +79,7 @@ impl TestResponse {
 
 impl Client {
     async fn new() -> Self {
-        Self(router(testing::server().await, GatewayOptions::default()))
+        Self(router(testing::server().await, RestOptions::default()))
     }
 
     async fn response(&self, request: Request<Body>) -> crate::encoding::respond::Response {
@@ -461,8 +461,8 @@ async fn grpc_and_rest_share_a_port() {
     let grpc = Router::new()
         .route("/panics", post(panics))
         .fallback(|| async { "grpc" });
-    let rest = router(testing::server().await, GatewayOptions::default());
-    let routers = Faces::with_grpc(rest, grpc);
+    let rest = router(testing::server().await, RestOptions::default());
+    let routers = Routers::with_grpc(rest, grpc);
     let send = async |request: http::request::Builder| {
         let request = request.body(Body::empty()).unwrap();
         Client(routers.select(&request).clone()).send(request).await

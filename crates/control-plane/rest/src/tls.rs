@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use kontiki_apiserver::authn::PeerCert;
-use kontiki_apiserver::revocation::OpenConnections;
+use kontiki_apiserver::authn::revocation::OpenConnections;
 use kontiki_base::clock::SystemClock;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::pem::PemObject as _;
@@ -84,8 +84,7 @@ struct TrustStore {
 
 impl ClientCerts {
     /// Trusts the CAs in a PEM bundle.
-    #[deprecated = "under=>from_pem later 7006"]
-    pub fn under(client_ca_pem: &str) -> Result<Self, Error> {
+    pub fn from_pem(client_ca_pem: &str) -> Result<Self, Error> {
         Ok(Self(Arc::new(Shared {
             trust: ArcSwap::from_pointee(TrustStore::new(client_ca_pem)?),
             connections: OpenConnections::default(),

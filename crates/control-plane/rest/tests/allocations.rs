@@ -7,7 +7,7 @@ use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use kontiki_apiserver::testing::{self, ADMIN_TOKEN};
-use kontiki_rest::{GatewayOptions, router};
+use kontiki_rest::{RestOptions, router};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tower::ServiceExt as _;
@@ -64,7 +64,7 @@ fn reading_an_object_allocates_its_bytes_once() {
         for (name, n_items) in [("small", SMALL_ITEMS), ("large", LARGE_ITEMS)] {
             testing::create(&server, "configmaps", "default", config_map(name, n_items)).await;
         }
-        router(server, GatewayOptions::default())
+        router(server, RestOptions::default())
     });
     let (small_bytes, small) = read(&runtime, &router, "small");
     let (large_bytes, large) = read(&runtime, &router, "large");

@@ -7,8 +7,8 @@ use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
 use kontiki_apiserver::ApiServer;
-use kontiki_apiserver::testing::{self, ADMIN_TOKEN, Memory};
-use kontiki_rest::{GatewayOptions, router};
+use kontiki_apiserver::testing::{self, ADMIN_TOKEN, MemoryStore};
+use kontiki_rest::{RestOptions, router};
 use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 use tower::ServiceExt as _;
@@ -26,7 +26,7 @@ const APPLY: &str = "apply-patch+yaml";
 
 struct Server {
     runtime: Runtime,
-    memory: Memory,
+    memory: MemoryStore,
     api: ApiServer,
     router: Router,
 }
@@ -60,9 +60,9 @@ impl Server {
     fn new() -> Self {
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build().expect("a runtime");
-        let memory = Memory::default();
+        let memory = MemoryStore::default();
         let api = runtime.block_on(testing::server_over(memory.clone()));
-        let router = runtime.block_on(async { router(api.clone(), GatewayOptions::default()) });
+        let router = runtime.block_on(async { router(api.clone(), RestOptions::default()) });
         Self {
             runtime,
             memory,

@@ -17,7 +17,7 @@ fn main() {
     for case in CASES.iter().filter(|case| case.name.contains(&filter)) {
         let mut run = case.prepare(5_000, 1_000, 4_000).unwrap();
         let before = cpu_seconds();
-        let n_bound = run.go();
+        let n_bound = run.schedule_all();
         let rate = n_bound as f64 / (cpu_seconds() - before);
         println!("{:<36} {rate:>8.0}/s {n_bound}", case.name);
     }

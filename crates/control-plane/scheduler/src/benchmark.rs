@@ -179,7 +179,7 @@ impl Case {
             pods: pods(self.initial, "sched-0", n_initial)?,
             churn: false,
         };
-        run.go();
+        run.schedule_all();
         run.pods = pods(self.measured, "sched-1", n_pods)?;
         run.churn = self.churn;
         Ok(run)
@@ -188,8 +188,7 @@ impl Case {
 
 impl PreparedCase {
     /// Schedules the pods and feeds each bound pod back to the scheduler. Returns the number of bound pods.
-    #[deprecated = "go=>schedule_all later 7706"]
-    pub fn go(&mut self) -> usize {
+    pub fn schedule_all(&mut self) -> usize {
         let mut n_bound = 0;
         let pods = std::mem::take(&mut self.pods);
         for (round, batch) in pods.chunks(BATCH).enumerate() {

@@ -17,12 +17,12 @@ mod preemption;
 mod queue;
 mod scheduler;
 
-pub use cache::devices::Grant;
+pub use cache::devices::ClaimUpdate;
 pub use cache::workloads::Owner;
 pub use framework::Plugin;
-pub use framework::profile::{Profile, Strategy};
+pub use framework::profile::{Profile, ScoringStrategy};
 pub use plugins::registry::{PLUGINS, ProfileError};
 pub use scheduler::Scheduler;
-pub use scheduler::event_handlers::{Object, RESOURCES};
+pub use scheduler::event_handlers::{Object, WATCHED_RESOURCES};
 pub use scheduler::report::{FilterFailure, NodeReport, Report};
 pub use scheduler::schedule_one::{Decision, PodRef};

@@ -8,7 +8,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, PodSpec, Volume};
-use kontiki_apimachinery::volumes::claims_of;
+use kontiki_apimachinery::volumes::pod_claim_names;
 
 use crate::pod_info::constraints::{PodConstraints, have_same_constraints};
 use crate::pod_info::selector::Labels;
@@ -48,7 +48,7 @@ impl PodInfo {
         let same_labels = similar.filter(|it| it.pod.metadata.labels == pod.metadata.labels);
         Self {
             uid: pod.metadata.uid.as_deref().unwrap_or_default().into(),
-            claims: claims_of(&pod),
+            claims: pod_claim_names(&pod),
             group: same_labels.map_or_else(|| group(&pod), |it| it.group.clone()),
             constraints: similar.map_or_else(
                 || Arc::new(PodConstraints::new(&pod)),

@@ -15,7 +15,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::pod::HasPhase as _;
 
 use crate::cache::Cache;
-use crate::cache::devices::Grant;
+use crate::cache::devices::ClaimUpdate;
 use crate::cache::workloads::Owner;
 use crate::framework::ClusterEvent;
 use crate::framework::equivalence::EquivalenceCache;
@@ -36,7 +36,7 @@ pub struct Scheduler {
     /// The slot after the last selected one. Ties between nodes are broken round-robin from here.
     pub(crate) next_start: usize,
     /// The ResourceClaim updates of assumed pods, by uid.
-    pub(crate) claim_updates: BTreeMap<Arc<str>, Vec<Grant>>,
+    pub(crate) claim_updates: BTreeMap<Arc<str>, Vec<ClaimUpdate>>,
     /// Assumed pods that wait for their volumes before they are bound.
     pub(crate) waiting: BTreeSet<Arc<str>>,
     /// Whether the pods in `waiting` must be checked again.
@@ -286,8 +286,7 @@ impl Scheduler {
     }
 
     /// Takes the ResourceClaim updates that must be stored together with a pod's binding.
-    #[deprecated = "take_grants=>take_claim_updates later 7702"]
-    pub fn take_grants(&mut self, uid: &str) -> Vec<Grant> {
+    pub fn take_claim_updates(&mut self, uid: &str) -> Vec<ClaimUpdate> {
         self.claim_updates.remove(uid).unwrap_or_default()
     }
 

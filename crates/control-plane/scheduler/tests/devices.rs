@@ -6,7 +6,7 @@
 mod json_object;
 
 use json_object::JsonObject;
-use kontiki_scheduler::{Decision, Grant, Scheduler};
+use kontiki_scheduler::{ClaimUpdate, Decision, Scheduler};
 use serde_json::{Value, json};
 
 const DRIVER: &str = "gpu.acme.com";
@@ -73,7 +73,7 @@ fn schedule(
     scheduler: &mut Scheduler,
     pod: &str,
     claim: &str,
-) -> Result<(String, Vec<Grant>), String> {
+) -> Result<(String, Vec<ClaimUpdate>), String> {
     let pod = json!({
         "metadata": {"name": pod, "namespace": "default", "uid": pod},
         "spec": {
@@ -83,7 +83,7 @@ fn schedule(
     });
     observe(scheduler, "pods", &pod);
     match scheduler.schedule(0, 1).pop().unwrap() {
-        Decision::Bind { node, pod } => Ok((node, scheduler.take_grants(&pod.uid))),
+        Decision::Bind { node, pod } => Ok((node, scheduler.take_claim_updates(&pod.uid))),
         Decision::Unschedulable { message, .. } => {
             let end = message.find(". preemption").unwrap();
             Err(message[..end].to_owned())
@@ -91,7 +91,7 @@ fn schedule(
     }
 }
 
-fn devices(grants: &[Grant]) -> Vec<String> {
+fn devices(grants: &[ClaimUpdate]) -> Vec<String> {
     let allocations = grants.iter().filter_map(|grant| grant.allocation.as_ref());
     allocations
         .filter_map(|it| it.devices.as_ref()?.results.as_ref())

@@ -327,7 +327,7 @@ fn equivalence_cache_agrees_with_a_fresh_scheduler() {
         let report = fresh.report(new.clone());
         let score = |name: &str| {
             let node = report.nodes.iter().find(|it| it.node == name).unwrap();
-            assert_eq!(node.refusals, [], "pod {idx} does not fit on {name}");
+            assert_eq!(node.filter_failures, [], "pod {idx} does not fit on {name}");
             node.total()
         };
         let from_cache = schedule(&mut cached, new.clone());

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kontiki_scheduler::{Decision, Profile, Scheduler, Strategy};
+use kontiki_scheduler::{Decision, Profile, Scheduler, ScoringStrategy};
 use serde_json::{Value, json};
 
 fn node(name: &str, zone: &str) -> Arc<Node> {
@@ -154,7 +154,13 @@ fn pods_of_a_service_are_spread_by_default() {
 fn most_allocated_profile_packs_pods() {
     let (none, weights) = (BTreeSet::new(), BTreeMap::new());
     let unbalanced = BTreeSet::from(["NodeResourcesBalancedAllocation".to_owned()]);
-    let packing = Profile::new("packing", Strategy::MostAllocated, &unbalanced, &weights).unwrap();
+    let packing = Profile::new(
+        "packing",
+        ScoringStrategy::MostAllocated,
+        &unbalanced,
+        &weights,
+    )
+    .unwrap();
     let mut scheduler = cluster(vec![packing]);
     scheduler.pod_upserted(pod("there", "1", bound_to("n2", 0)), 0);
     let (_, node, _) = schedule(&mut scheduler, pod("a", "500m", json!({})));
@@ -167,6 +173,6 @@ fn most_allocated_profile_packs_pods() {
     assert!(!scheduler.has_work(), "another scheduler's pod is ignored");
     for (plugin, weight) in [("NodePorts", 2), ("ImageLocality", 30_000_000)] {
         let weights = BTreeMap::from([(plugin.to_owned(), weight)]);
-        assert!(Profile::new("p", Strategy::default(), &none, &weights).is_err());
+        assert!(Profile::new("p", ScoringStrategy::default(), &none, &weights).is_err());
     }
 }

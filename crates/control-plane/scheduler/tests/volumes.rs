@@ -154,7 +154,7 @@ fn static_claim_moves_to_a_node_with_an_available_volume() {
     // The volume is deleted before the claim is bound, so the pod is requeued.
     scheduler.wait_for_volumes("p");
     scheduler.volume_changed("v", None, 0);
-    assert!(scheduler.with_volumes(0).is_empty());
+    assert!(scheduler.take_ready_bindings(0).is_empty());
     assert!(scheduler.next_deadline_ms().is_some());
 }
 

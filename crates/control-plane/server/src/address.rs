@@ -126,7 +126,7 @@ impl Tracker {
         let mut api = self.api.desired(old_api, detected);
         let mut pause = PERIOD;
         if (&peer, &api) != (old_peer, old_api) || is_foreign(old_peer) {
-            if self.consensus.answers_at(old_peer).await {
+            if self.consensus.is_reachable_at(old_peer).await {
                 self.keep_what_works(&recorded, &mut peer, &mut api).await;
                 pause = WORKING_PAUSE;
             } else if peer == *old_peer {

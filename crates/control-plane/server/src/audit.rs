@@ -4,7 +4,7 @@ mod file;
 
 use anyhow::{Context as _, Result, bail};
 use file::{LogFile, Rotation};
-use kontiki_apiserver::audit::{Auditor, Entries};
+use kontiki_apiserver::audit::{AuditReceiver, Auditor};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
@@ -64,10 +64,10 @@ fn read_policy(text: &str) -> Result<Policy> {
         let text = error.to_string();
         anyhow::anyhow!("{}", text.lines().next().unwrap_or_default().to_owned())
     })?;
-    Policy::read(tree).map_err(anyhow::Error::msg)
+    Policy::from_json(tree).map_err(anyhow::Error::msg)
 }
 
-async fn write(mut entries: Entries, mut log: LogFile, mut stopping: oneshot::Receiver<()>) {
+async fn write(mut entries: AuditReceiver, mut log: LogFile, mut stopping: oneshot::Receiver<()>) {
     loop {
         let lines = tokio::select! {
             lines = entries.lines() => lines,

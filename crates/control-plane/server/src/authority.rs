@@ -17,7 +17,7 @@ use kontiki_consensus::PeerTls;
 use kontiki_io::files;
 use kontiki_pki::rotation::Rotation;
 use kontiki_pki::{
-    API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Pair, SERVER_FILES, Subject,
+    API_CA_NAME, Authority, CertKeyPair, FRONT_PROXY_CA_NAME, PEER_CA_NAME, SERVER_FILES, Subject,
 };
 use kontiki_rest::tls::ClientCerts;
 use kontiki_state::command::CONFIGURATION;
@@ -63,7 +63,7 @@ impl Authorities {
         let dir = config.data_dir.join(PKI);
         let signers = Signers::load(&dir)?;
         let authorities = Self {
-            clients: ClientCerts::under(signers.api.cert_pem())?,
+            clients: ClientCerts::from_pem(signers.api.cert_pem())?,
             dir,
             kubeconfig: config.data_dir.join("kubeconfig"),
             addresses: Mutex::new(Addresses::configured(config)),
@@ -188,10 +188,10 @@ impl Authorities {
 
     /// The API's server certificate, renewed if necessary. During a rotation, the old one is used until its authority is
     /// removed, because pods and kubeconfigs don't trust the new one yet.
-    pub fn server_pair(&self, config: &ServerConfig) -> Result<Pair> {
+    pub fn server_pair(&self, config: &ServerConfig) -> Result<CertKeyPair> {
         let shared = lock(&self.addresses).hosts.clone();
         let hosts = [config.certificate_hosts(), shared].concat();
-        let subject = Subject::gateway(&hosts);
+        let subject = Subject::api_server(&hosts);
         self.current()
             .api
             .ensure_served(&self.dir, "gateway", &subject)
@@ -210,7 +210,7 @@ impl Authorities {
     }
 
     /// The client certificate for aggregated API servers, renewed if necessary.
-    pub fn front_proxy_pair(&self) -> Result<Pair> {
+    pub fn front_proxy_pair(&self) -> Result<CertKeyPair> {
         let subject = Subject::front_proxy();
         let current = self.current();
         current

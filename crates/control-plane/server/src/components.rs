@@ -44,7 +44,7 @@ impl ReplicaHealth {
 }
 
 impl Components for ReplicaHealth {
-    fn look(&self) -> BoxFuture<'static, Vec<Component>> {
+    fn check_health(&self) -> BoxFuture<'static, Vec<Component>> {
         let consensus = self.0.clone();
         Box::pin(async move {
             let members = consensus.members();

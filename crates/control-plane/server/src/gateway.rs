@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
-use kontiki_apiserver::relay::Replicas;
+use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::GatewayConfig;
-use kontiki_grpc::remote::{Identity, Remote};
+use kontiki_grpc::remote::{Identity, RemoteReplicas};
 use kontiki_join::renewal::{CertificateFiles, Credentials, GatewayRepair, Signer, supersedes};
 use kontiki_proto::cluster::{RenewCertificateRequest, RenewCertificateResponse};
 use kontiki_rest::tls::ClientCerts;
@@ -29,7 +29,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let port = Port::bind(config.listen, false)?;
     let picker = replica_picker(&config.servers, &config.data_dir);
     if let Some(from) = &config.join {
-        picker.learn(&kontiki_join::gateway(&config, from).await?);
+        picker.set_members(&kontiki_join::gateway(&config, from).await?);
     }
     let servers = picker.candidates();
     let cert_files = CertificateFiles {
@@ -39,10 +39,10 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let identity = identity(&cert_files)?;
     export_expiry(&identity.cert_pem)?;
     let cert = tls::ServerCert::from_pem(&identity.cert_pem, &identity.key_pem)?;
-    let clients = ClientCerts::under(&identity.ca_pem)?;
+    let clients = ClientCerts::from_pem(&identity.ca_pem)?;
     let served_cert = identity.cert_pem.clone();
     let tls = Arc::new(tls::server_config(cert.clone(), clients.clone())?);
-    let remote = Arc::new(Remote::new(picker.clone(), identity));
+    let remote = Arc::new(RemoteReplicas::new(picker.clone(), identity));
     let (report, unavailable) = watch::channel(false);
     let following = spawn(TaskKind::Housekeeping, remote.clone().follow(report));
     let (repair, connections) = (GatewayRepair::new(&config, picker), clients.connections());
@@ -66,11 +66,11 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
         tracing::info!("stopping");
     };
     let state = ListenerState {
-        places: connection_limits()?,
+        limiter: connection_limits()?,
         connections: OpenConnections::default(),
         unavailable,
     };
-    let routers = kontiki_rest::Faces::from(router).tracking(connections);
+    let routers = kontiki_rest::Routers::from(router).track_connections(connections);
     kontiki_rest::serve(listener, tls, routers, state, Box::pin(shutdown)).await;
     following.abort();
     renewal.abort();
@@ -97,7 +97,7 @@ fn remote_identity(credentials: Credentials) -> Identity {
 }
 
 /// Renews through the gateway's existing connection to the replicas.
-struct RemoteSigner(Arc<Remote>);
+struct RemoteSigner(Arc<RemoteReplicas>);
 
 impl Signer for RemoteSigner {
     async fn renew(
@@ -106,7 +106,7 @@ impl Signer for RemoteSigner {
         request: RenewCertificateRequest,
     ) -> Result<RenewCertificateResponse> {
         // Open connections may still present an older certificate.
-        self.0.show(remote_identity(credentials.clone()));
+        self.0.set_identity(remote_identity(credentials.clone()));
         let request = kontiki_proto::api::RenewCertificateRequest {
             csr_pem: request.csr_pem,
             ca_digest: request.ca_digest,
@@ -130,7 +130,7 @@ fn export_expiry(cert_pem: &str) -> Result<()> {
 /// Renews the certificate in time, and follows the rotation of the cluster's authorities, until it is aborted.
 async fn renew(
     cert_files: CertificateFiles,
-    remote: Arc<Remote>,
+    remote: Arc<RemoteReplicas>,
     cert: Arc<tls::ServerCert>,
     mut served_cert: String,
     clients: ClientCerts,
@@ -149,7 +149,7 @@ async fn renew(
 
 async fn renew_once(
     cert_files: &CertificateFiles,
-    remote: &Arc<Remote>,
+    remote: &Arc<RemoteReplicas>,
     cert: &tls::ServerCert,
     served_cert: &mut String,
     clients: &ClientCerts,
@@ -165,7 +165,7 @@ async fn renew_once(
     let (credentials, servers) = cert_files
         .follow(&RemoteSigner(remote.clone()), apply)
         .await?;
-    remote.learn(&servers);
-    remote.show(remote_identity(credentials));
+    remote.learn_endpoints(&servers);
+    remote.set_identity(remote_identity(credentials));
     Ok(())
 }

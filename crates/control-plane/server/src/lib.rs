@@ -29,17 +29,17 @@ use authority::Authorities;
 use axum::Router;
 use directory::Addresses;
 pub use identity::{IDENTITY, Identity, next_cluster_id};
-use kontiki_apiserver::outbound::OutboundOptions;
+use kontiki_apiserver::extensions::outbound::OutboundOptions;
 use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_config::{PKI, STORE, ServerConfig, parse_cidrs};
-pub use kontiki_consensus::KEYRING;
-use kontiki_consensus::{Config, Consensus, Contact, Sealing};
+pub use kontiki_consensus::KEYRING_FILE;
+use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig};
 use kontiki_dispatcher::Dispatcher;
 use kontiki_io::files;
-use kontiki_rest::{Build, Faces, GatewayOptions, ListenerState, OpenConnections, tls};
+use kontiki_rest::{BuildInfo, ListenerState, OpenConnections, RestOptions, Routers, tls};
 use runtime::DedicatedRuntime;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -48,7 +48,7 @@ use tokio::task::JoinHandle;
 use crate::process::{connection_limits, shutdown_signal};
 
 /// Runs a replica until SIGTERM or SIGINT. `build` is what it reports at `/version`.
-pub async fn run(config: ServerConfig, build: Build) -> Result<()> {
+pub async fn run(config: ServerConfig, build: BuildInfo) -> Result<()> {
     // Bind first, so that a port conflict fails before anything is changed.
     let ports = listen::bind(&config)?;
     let authentication = Authentication::load(&config)?;
@@ -105,7 +105,7 @@ impl Replica {
     /// Assembles the components on top of a running consensus, and starts serving.
     fn start(
         config: ServerConfig,
-        build: Build,
+        build: BuildInfo,
         identity: Identity,
         authorities: Arc<Authorities>,
         consensus: Consensus,
@@ -148,14 +148,14 @@ impl Replica {
             &api,
             joins,
         );
-        let routers = routers.tracking(authorities.clients.connections());
+        let routers = routers.track_connections(authorities.clients.connections());
 
         let server_pair = authorities.server_pair(&config)?;
         let cert = tls::ServerCert::from_pem(&server_pair.cert_pem, &server_pair.key_pem)?;
         let tls = tls::server_config(cert.clone(), authorities.clients.clone())?;
         let stop = watch::Sender::new(false);
         let state = ListenerState {
-            places: connection_limits()?,
+            limiter: connection_limits()?,
             connections,
             unavailable: readiness::unavailable(contact),
         };
@@ -165,7 +165,7 @@ impl Replica {
 
         let leadership = consensus.leadership();
         let is_leader = move || leadership.borrow().is_leader;
-        let extensions = api.clone().watch_extensions(is_leader);
+        let extensions = api.clone().monitor_extensions(is_leader);
         let promoting = promotion::run(config.clone(), identity, consensus.clone());
         let tracking = address::run(config.clone(), consensus.clone());
         let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
@@ -218,12 +218,12 @@ impl Replica {
 
 fn rest(
     config: &ServerConfig,
-    build: Build,
+    build: BuildInfo,
     consensus: &Consensus,
     contact: &watch::Receiver<Contact>,
     api: &ApiServer,
 ) -> Router {
-    let options = GatewayOptions {
+    let options = RestOptions {
         build,
         advertise: config.advertise.clone(),
         checks: readiness::checks(consensus, contact.clone()),
@@ -240,7 +240,7 @@ fn all_routers(
     dispatcher: &Arc<Dispatcher>,
     api: &ApiServer,
     joins: authority::JoinService,
-) -> Faces {
+) -> Routers {
     let joins = Arc::new(joins);
     let gateways = kontiki_grpc::gateway_service(api.clone(), rest.clone(), joins.clone());
     let replica = consensus.clone();
@@ -250,16 +250,16 @@ fn all_routers(
         .add_service(dispatcher.service(api.clone()))
         .add_service(backups)
         .add_service(gateways);
-    let grpc = kontiki_grpc::only_with_leader(grpc.into_axum_router(), contact.clone());
-    let grpc = kontiki_grpc::guarded(grpc, api.clone());
-    Faces::with_grpc(rest, kontiki_grpc::refined(grpc))
+    let grpc = kontiki_grpc::require_leader(grpc.into_axum_router(), contact.clone());
+    let grpc = kontiki_grpc::require_authentication(grpc, api.clone());
+    Routers::with_grpc(rest, kontiki_grpc::correct_status_codes(grpc))
 }
 
 /// Serves on each address until the shutdown.
 fn serve(
     listeners: Vec<TcpListener>,
     tls: &Arc<rustls::ServerConfig>,
-    routers: &Faces,
+    routers: &Routers,
     state: &ListenerState,
     stop: &watch::Sender<bool>,
 ) -> Vec<JoinHandle<()>> {
@@ -296,15 +296,15 @@ fn consensus_config(
         peer_tls: authorities.peer_tls(identity.replica_id)?,
         timing: kontiki_consensus::Timing::default(),
         retention: kontiki_consensus::Retention::default(),
-        sealing: encryption_config(config)?,
+        encryption: encryption_config(config)?,
     })
 }
 
 /// Which resources a replica encrypts on its disk, and with which keyring.
-pub fn encryption_config(config: &ServerConfig) -> Result<Sealing> {
-    let default = || config.data_dir.join(PKI).join(KEYRING);
+pub fn encryption_config(config: &ServerConfig) -> Result<EncryptionConfig> {
+    let default = || config.data_dir.join(PKI).join(KEYRING_FILE);
     let keyring = config.encryption_keyring_file.clone();
-    Ok(Sealing {
+    Ok(EncryptionConfig {
         keyring: keyring.unwrap_or_else(default),
         resources: config.encrypted_resources()?,
     })
@@ -403,7 +403,7 @@ fn manager_options(
         admission: Arc::new(api.clone()),
         service_ranges: api.options().service_ranges.clone(),
         profiles: profiles.map(|it| it.profile()).collect::<Result<_>>()?,
-        ask: local_requests::handler(rest.clone()),
+        api_client: local_requests::handler(rest.clone()),
         only: None,
     })
 }

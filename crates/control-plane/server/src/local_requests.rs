@@ -8,8 +8,8 @@ use axum::body::{Body, to_bytes};
 use http::header::{ACCEPT, USER_AGENT};
 use http::{Method, Request};
 use kontiki_apiserver::User;
-use kontiki_controller_manager::Ask;
-use kontiki_controllers::Question;
+use kontiki_controller_manager::ApiClient;
+use kontiki_controllers::ApiRequest;
 use kontiki_pki::ADMIN_GROUP;
 use serde_json::Value;
 use tower::ServiceExt as _;
@@ -25,7 +25,7 @@ const GROUPS: [&str; 3] = [
 ];
 
 /// The user that a request is made as.
-fn requester(api_request: &Question) -> User {
+fn requester(api_request: &ApiRequest) -> User {
     let (name, groups) = match api_request.body {
         None => (USER, GROUPS.map(str::to_owned).to_vec()),
         // No upstream controller role grants access to a node's agent.
@@ -39,17 +39,17 @@ fn requester(api_request: &Question) -> User {
 }
 
 /// Serves the requests of controllers from the REST router.
-pub(super) fn handler(rest: Router) -> Ask {
+pub(super) fn handler(rest: Router) -> ApiClient {
     Arc::new(move |api_request| Box::pin(serve(rest.clone(), api_request)))
 }
 
-fn uri(api_request: &Question) -> String {
+fn uri(api_request: &ApiRequest) -> String {
     let mut query = url::form_urlencoded::Serializer::new(String::new());
     query.extend_pairs(&api_request.query);
     format!("{}?{}", api_request.path, query.finish())
 }
 
-async fn serve(rest: Router, api_request: Question) -> Result<Arc<Value>, String> {
+async fn serve(rest: Router, api_request: ApiRequest) -> Result<Arc<Value>, String> {
     let method = match api_request.body {
         None => Method::GET,
         Some(_) => Method::POST,

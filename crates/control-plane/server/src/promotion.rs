@@ -33,7 +33,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_s
 /// Saves the members from the join response, in case the replica that sent it goes down.
 pub fn save_endpoints(config: &ServerConfig, members: &[Member]) {
     let endpoints: Vec<String> = members.iter().map(|it| it.api_endpoint.clone()).collect();
-    picker(config).learn(&endpoints);
+    picker(config).set_members(&endpoints);
 }
 
 fn picker(config: &ServerConfig) -> Arc<ReplicaPicker> {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use kontiki_base::resources;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::{Consensus, Contact};
-use kontiki_rest::health::{Ask, Check, at_once};
+use kontiki_rest::health::{Check, CheckFn, sync_check};
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 
@@ -44,7 +44,7 @@ pub fn checks(consensus: &Consensus, contact: watch::Receiver<Contact>) -> Vec<C
         Check {
             name,
             live: false,
-            run: at_once(exists),
+            run: sync_check(exists),
         }
     }));
     checks
@@ -65,7 +65,7 @@ pub fn unavailable(mut contact: watch::Receiver<Contact>) -> watch::Receiver<boo
 }
 
 /// Concurrent requests share one read barrier, because anyone can call `/readyz`.
-fn quorum(consensus: Consensus, contact: watch::Receiver<Contact>) -> Ask {
+fn quorum(consensus: Consensus, contact: watch::Receiver<Contact>) -> CheckFn {
     let last = Arc::new(Mutex::new((Instant::now(), Ok(()))));
     Arc::new(move || {
         let (consensus, last) = (consensus.clone(), Arc::clone(&last));

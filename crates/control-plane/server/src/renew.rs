@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_apiserver::ApiServer;
-use kontiki_apiserver::outbound::Identity;
+use kontiki_apiserver::extensions::outbound::Identity;
 use kontiki_base::metrics::METRICS;
 use kontiki_config::ServerConfig;
 use kontiki_consensus::Consensus;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Secret};
 use kontiki_apimachinery::network_policy;
-use kontiki_apimachinery::scheduling::STANDING;
+use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_base::resources;
 use kontiki_proto::node::AssignmentChange;
 use kontiki_routes::{CERTIFICATES, ROUTES};
@@ -88,7 +88,7 @@ impl ObjectCache {
             match change.resource.as_str() {
                 resources::SERVICES => drop(delta.services.insert(name())),
                 resources::ENDPOINT_SLICES => drop(delta.slices.insert(name())),
-                resources::NODES | STANDING => delta.nodes = true,
+                resources::NODES | OWN_NODE_RESOURCE => delta.nodes = true,
                 resources::PODS | network_policy::RESOURCE => delta.isolation = true,
                 _ => {}
             }
@@ -103,7 +103,7 @@ impl ObjectCache {
                 resources::SERVICES | resources::ENDPOINT_SLICES | network_policy::RESOURCE => {
                     changed.services = true;
                 }
-                resources::NODES | STANDING => changed.nodes = true,
+                resources::NODES | OWN_NODE_RESOURCE => changed.nodes = true,
                 ROUTES | CERTIFICATES => changed.routes = true,
                 _ => {}
             }

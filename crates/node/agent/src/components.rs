@@ -13,7 +13,7 @@ use kontiki_runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::cache::ObjectCache;
-use crate::config::{AgentConfig, Capacity, NetworkConfig, Part};
+use crate::config::{AgentConfig, Capacity, NetworkConfig, Threshold};
 use crate::containers::log_links::{self, LogLinks};
 use crate::csi::{self, CsiDrivers, PluginWatcher};
 use crate::devices::DraDrivers;
@@ -191,7 +191,7 @@ pub async fn node_info(
             .flatten()
             .ok_or(Error::NoAddress)?,
     };
-    let ipv6 = match config.node_second_ip {
+    let ipv6 = match config.node_ipv6 {
         None => routes::default_address::<Ipv6Addr>().await.ok().flatten(),
         configured => configured,
     };
@@ -216,7 +216,7 @@ pub async fn node_info(
 
 /// The resources of the node that pods can use: its capacity, minus what is reserved for the system, minus what must stay free.
 fn allocatable(capacity: Capacity, config: &AgentConfig, hollow: bool) -> Capacity {
-    let least = |part: Part, size: u64| if hollow { 0 } else { part.resolve(size) };
+    let least = |part: Threshold, size: u64| if hollow { 0 } else { part.resolve(size) };
     let (reserved, thresholds) = (config.reserved, config.thresholds);
     let (memory, disk) = (capacity.memory_bytes, capacity.ephemeral_storage_bytes);
     Capacity {

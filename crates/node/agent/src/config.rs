@@ -27,8 +27,7 @@ pub struct AgentConfig {
     /// The node's address; detected if absent.
     pub node_ip: Option<Ipv4Addr>,
     /// The node's IPv6 address, for clusters with both families; detected if absent.
-    #[deprecated = "node_second_ip=>node_ipv6 later 1"]
-    pub node_second_ip: Option<Ipv6Addr>,
+    pub node_ipv6: Option<Ipv6Addr>,
     pub labels: BTreeMap<String, String>,
     /// Total resources of the node; read from the machine if absent.
     pub capacity: Option<Capacity>,
@@ -123,13 +122,12 @@ pub struct IngressPorts {
 
 /// An eviction threshold: a quantity or a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[deprecated = "Part=>Threshold later 2"]
-pub enum Part {
+pub enum Threshold {
     Bytes(u64),
     Percent(u64),
 }
 
-impl Part {
+impl Threshold {
     pub fn resolve(self, size: u64) -> u64 {
         match self {
             Self::Bytes(bytes) => bytes,
@@ -142,17 +140,17 @@ impl Part {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Thresholds {
     /// Free memory (`memory.available`).
-    pub memory: Part,
+    pub memory: Threshold,
     /// Free disk (`nodefs.available`).
-    pub disk: Part,
+    pub disk: Threshold,
 }
 
 impl Default for Thresholds {
     /// The kubelet's defaults, except for 5% of the disk instead of 10%, to suit small machines.
     fn default() -> Self {
         Self {
-            memory: Part::Bytes(100 << 20),
-            disk: Part::Percent(5),
+            memory: Threshold::Bytes(100 << 20),
+            disk: Threshold::Percent(5),
         }
     }
 }

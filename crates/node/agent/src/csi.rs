@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
-use kontiki_apimachinery::volumes::used_volume_name;
+use kontiki_apimachinery::volumes::unique_volume_name;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
@@ -177,7 +177,7 @@ impl CsiDrivers {
         let (owner, records) = (owner(node), self.all_records().into_iter());
         let records = records.filter(|(_, record)| record.is_attached && record.owner == owner);
         records
-            .map(|(_, record)| used_volume_name(&record.driver, &record.handle))
+            .map(|(_, record)| unique_volume_name(&record.driver, &record.handle))
             .collect()
     }
 }

@@ -17,7 +17,9 @@ use std::path::PathBuf;
 pub use drivers::DraDrivers;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
-use kontiki_kinds::resource::devices::{Behind, CLAIMS, behind, entries, is_reserved_for};
+use kontiki_kinds::resource::devices::{
+    CLAIMS, ResolvedClaim, is_reserved_for, pod_claims, resolve_claim,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::cache::ObjectCache;
@@ -80,15 +82,15 @@ pub async fn prepare(
     devices: &DraDrivers,
     pod: &Pod,
 ) -> Result<(), Error> {
-    if entries(pod).is_empty() || !node.writes_files {
+    if pod_claims(pod).is_empty() || !node.writes_files {
         return Ok(());
     }
     let mut prepared = Vec::new();
-    for entry in entries(pod) {
-        let name = match behind(pod, entry) {
-            Behind::Claim(name) => name,
-            Behind::Nothing => continue,
-            Behind::Waiting => return Err(Error::NotCreated(entry.name.clone())),
+    for entry in pod_claims(pod) {
+        let name = match resolve_claim(pod, entry) {
+            ResolvedClaim::Claim(name) => name,
+            ResolvedClaim::NotNeeded => continue,
+            ResolvedClaim::Pending => return Err(Error::NotCreated(entry.name.clone())),
         };
         let claim: Option<ResourceClaim> = cache.get(CLAIMS, pod.namespace(), name);
         let claim = claim.ok_or_else(|| Error::NotFound(name.to_owned()))?;

@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn repeated_events_are_sent_at_doubling_counts() {
         let outbox = Arc::new(Outbox::default());
-        let clock = ManualClock::at(1_000_000);
+        let clock = ManualClock::new(1_000_000);
         let recorder = EventRecorder::new("n".into(), clock, Arc::clone(&outbox));
         for _ in 0..9 {
             recorder.warning(&Pod::default(), None, "BackOff", "again");

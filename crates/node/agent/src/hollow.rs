@@ -12,7 +12,7 @@ use std::time::Duration;
 use kontiki_base::clock::SystemClock;
 use kontiki_failover::ReplicaPicker;
 use kontiki_network::Cidr;
-use kontiki_runtime::fake::{Fake, Latency, once_ends};
+use kontiki_runtime::fake::{Fake, Latency, exit_if_once};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 pub use unconnected::Unconnected;
@@ -115,13 +115,13 @@ pub fn config(
         tls: tls.into(),
         runtime: Arc::new(Fake::with_pace(
             SystemClock::shared(),
-            once_ends,
+            exit_if_once,
             Latency::new(host.step, u64::from(idx)),
         )),
         network: NetworkConfig::Hollow,
         data_dir: PathBuf::new(),
         node_ip: Some(address(&host.name, idx)),
-        node_second_ip: Some(ipv6_address(address(&host.name, idx))),
+        node_ipv6: Some(ipv6_address(address(&host.name, idx))),
         labels: BTreeMap::from([("kontiki.io/hollow".to_owned(), "true".to_owned())]),
         ingress: None,
         capacity: Some(Capacity {

@@ -332,9 +332,9 @@ fn duration(ms: u64) -> String {
 }
 
 pub async fn ensure_pause(runtime: &dyn Runtime) -> Result<(), RuntimeError> {
-    use kontiki_runtime::images::{PAUSE_IMAGE, build_pause, whole};
+    use kontiki_runtime::images::{PAUSE_IMAGE, archive_stream, build_pause};
     if runtime.image(PAUSE_IMAGE).await?.is_none() {
-        runtime.load(whole(build_pause())).await?;
+        runtime.load(archive_stream(build_pause())).await?;
     }
     Ok(())
 }

@@ -41,7 +41,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 pub use config::{
-    AgentConfig, Capacity, Identity, IngressPorts, NetworkConfig, Part, Thresholds, TlsConfig,
+    AgentConfig, Capacity, Identity, IngressPorts, NetworkConfig, Threshold, Thresholds, TlsConfig,
 };
 pub use error::Error;
 use kontiki_base::clock::SystemClock;

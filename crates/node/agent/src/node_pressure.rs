@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, Taint};
 use kontiki_apimachinery::scheduling::any_tolerates;
 use parking_lot::Mutex;
 
-use crate::config::{Part, Thresholds};
+use crate::config::{Threshold, Thresholds};
 use crate::machine;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, is_critical, qos_class};
@@ -17,7 +17,7 @@ use crate::pod::{PodExt as _, is_critical, qos_class};
 const TRANSITION_MS: u64 = 300_000;
 
 /// The kubelet's `nodefs.inodesFree` threshold.
-const MIN_FREE_INODES: Part = Part::Percent(5);
+const MIN_FREE_INODES: Threshold = Threshold::Percent(5);
 
 /// When memory pressure and disk pressure were last observed; 0 for never.
 #[derive(Debug, Default)]

@@ -203,12 +203,12 @@ fn largest(mut images: Vec<Image>) -> Vec<Image> {
 
 /// Quantities in canonical form, so that they do not change when others write the object.
 fn resources(amount: &Capacity) -> Value {
-    let bytes = |size: u64| Quantity::units(size.cast_signed(), Format::BinarySi).to_string();
+    let bytes = |size: u64| Quantity::from_units(size.cast_signed(), Format::BinarySi).to_string();
     json!({
-        "cpu": Quantity::milli(amount.cpu_milli.cast_signed()).to_string(),
+        "cpu": Quantity::from_milli(amount.cpu_milli.cast_signed()).to_string(),
         "memory": bytes(amount.memory_bytes),
         "ephemeral-storage": bytes(amount.ephemeral_storage_bytes),
-        "pods": Quantity::units(amount.pods.into(), Format::DecimalSi).to_string(),
+        "pods": Quantity::from_units(amount.pods.into(), Format::DecimalSi).to_string(),
     })
 }
 

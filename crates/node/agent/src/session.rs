@@ -167,7 +167,7 @@ impl SessionRunner<'_> {
                 server_cluster: welcome.cluster_id,
             }));
         }
-        self.config.replicas.learn(&welcome.server_endpoints);
+        self.config.replicas.set_members(&welcome.server_endpoints);
         self.backoff.reset();
         self.heartbeat_period = heartbeat_period(welcome.heartbeat_period_ms);
         deps.network

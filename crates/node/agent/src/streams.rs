@@ -47,7 +47,7 @@ impl StreamServer {
     pub async fn serve(self: Arc<Self>, config: AgentConfig, session: Channel, open: OpenTunnel) {
         let (context, node_name) = (open.traceparent.clone(), self.node.name.clone());
         let serving = self.serve_one(config, session, open);
-        trace::follow(Some(&context), "tunnel", || node_name, serving).await;
+        trace::remote_child_span(Some(&context), "tunnel", || node_name, serving).await;
     }
 
     async fn serve_one(self: Arc<Self>, config: AgentConfig, session: Channel, open: OpenTunnel) {

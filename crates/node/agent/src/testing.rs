@@ -8,7 +8,7 @@ use kontiki_base::clock::{ManualClock, SharedClock};
 use kontiki_base::random::SeededRandom;
 use kontiki_network::hollow::Hollow;
 use kontiki_proto::node::AssignmentChange;
-use kontiki_runtime::fake::{Fake, once_ends};
+use kontiki_runtime::fake::{Fake, exit_if_once};
 use serde_json::Value;
 
 use crate::components::Components;
@@ -42,7 +42,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
 }
 
 pub fn default_node_info() -> NodeInfo {
-    node_info(ManualClock::at(EPOCH_MS), None)
+    node_info(ManualClock::new(EPOCH_MS), None)
 }
 
 pub fn components(node: NodeInfo, runtime: &Fake, network: Hollow) -> Components {
@@ -59,8 +59,8 @@ pub fn components(node: NodeInfo, runtime: &Fake, network: Hollow) -> Components
 
 /// An agent whose clock stands still.
 pub fn agent_in(data_dir: Option<PathBuf>) -> Components {
-    let clock: SharedClock = ManualClock::at(EPOCH_MS);
-    let runtime = Fake::new(Arc::clone(&clock), once_ends);
+    let clock: SharedClock = ManualClock::new(EPOCH_MS);
+    let runtime = Fake::new(Arc::clone(&clock), exit_if_once);
     components(node_info(clock, data_dir), &runtime, Hollow::default())
 }
 

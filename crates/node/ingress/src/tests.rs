@@ -241,7 +241,7 @@ fn certificate(host: &str) -> (Certificate, rcgen::Certificate) {
     let certificate = params.self_signed(&key).unwrap();
     let as_secret = Certificate {
         created: String::new(),
-        hosts: vec![Host::of_ingress(host)],
+        hosts: vec![Host::from_ingress(host)],
         chain_pem: certificate.pem(),
         key_pem: key.serialize_pem(),
     };

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use ipnet::IpNet;
-use kontiki_apimachinery::network_policy::{Peers, Policy, Port, Rule, To};
+use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, Rule};
 
 use crate::services::rules::Rules;
 use crate::{Address, short_hash};
@@ -176,13 +176,13 @@ fn ports<A: Address>(
             (!pairs.is_empty()).then(|| format!("{ip} daddr . {keyword} dport {{ {pairs} }} "))
         };
         match to {
-            To::Any => Some(format!("meta l4proto {keyword} ")),
-            To::Range(first, last) if first < last => {
+            PortNumbers::Any => Some(format!("meta l4proto {keyword} ")),
+            PortNumbers::Range(first, last) if first < last => {
                 Some(format!("{keyword} dport {first}-{last} "))
             }
-            To::Range(port, _) => Some(format!("{keyword} dport {port} ")),
-            To::Named(name) => to_endpoints(named(protocol, name)),
-            To::At(endpoints) => {
+            PortNumbers::Range(port, _) => Some(format!("{keyword} dport {port} ")),
+            PortNumbers::Named(name) => to_endpoints(named(protocol, name)),
+            PortNumbers::At(endpoints) => {
                 let translate = |&(ip, port): &(Ipv4Addr, u16)| Some((peer(ip)?, port));
                 to_endpoints(endpoints.iter().filter_map(translate).collect())
             }
@@ -208,11 +208,11 @@ mod tests {
             ports: Some(vec![
                 Port {
                     protocol: "TCP".into(),
-                    to: To::Named("http".into()),
+                    to: PortNumbers::Named("http".into()),
                 },
                 Port {
                     protocol: "UDP".into(),
-                    to: To::Range(53, 60),
+                    to: PortNumbers::Range(53, 60),
                 },
             ]),
         };

@@ -18,7 +18,7 @@ pub use kontiki_base::resources::{
     GATEWAY_CLASSES as CLASSES, GATEWAYS, HTTP_ROUTES, REFERENCE_GRANTS as GRANTS,
 };
 pub use listener::{ListenerState, listeners, routes_of_gateway};
-pub use route::{Evaluated, Parent, evaluate};
+pub use route::{EvaluatedRoute, ParentStatus, evaluate};
 pub use types::{
     Gateway, GatewayClass, GatewayListener, GatewaySpec, HttpRoute, HttpRouteSpec, ObjectRef,
     ParentRef, ReferenceGrant,
@@ -30,14 +30,13 @@ pub const CONTROLLER: &str = "kontiki.io/gateway";
 
 /// The reason and message of a condition that is false.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "Why=>ConditionReason later 7709"]
-pub struct Why {
+pub struct ConditionReason {
     /// One of the reasons that the Gateway API defines, such as `RefNotPermitted`.
     pub reason: &'static str,
     pub message: String,
 }
 
-impl Why {
+impl ConditionReason {
     fn new(reason: &'static str, message: impl Into<String>) -> Self {
         Self {
             reason,
@@ -47,15 +46,13 @@ impl Why {
 }
 
 /// Looks up the objects that Gateways and routes refer to.
-#[deprecated = "World=>ObjectResolver later 7710"]
-pub trait World {
+pub trait ObjectResolver {
     /// A Gateway, if it exists and Kontiki implements its class.
     fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>>;
     /// The ReferenceGrants of a namespace.
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>>;
     /// Whether a selector matches the labels of a namespace.
-    #[deprecated = "selects=>namespace_matches later 7711"]
-    fn selects(&self, selector: &LabelSelector, namespace: &str) -> bool;
+    fn namespace_matches(&self, selector: &LabelSelector, namespace: &str) -> bool;
     /// Whether a Service exists and has the port.
     fn has_port(&self, namespace: &str, service: &str, port: i32) -> bool;
     /// Whether a Secret exists and contains a certificate and its key.
@@ -64,7 +61,7 @@ pub trait World {
 
 /// Whether a reference stays within its namespace, or is allowed by a ReferenceGrant.
 fn is_reference_allowed(
-    resolver: &dyn World,
+    resolver: &dyn ObjectResolver,
     (from_kind, from_namespace): (&str, &str),
     (group, kind, namespace, name): (&str, &str, &str, &str),
 ) -> bool {

@@ -18,14 +18,12 @@ pub enum Host {
 
 impl Host {
     /// Parses the host of an Ingress or certificate. An empty string matches all hosts.
-    #[deprecated = "of_ingress=>from_ingress later 7719"]
-    pub fn of_ingress(text: &str) -> Self {
+    pub fn from_ingress(text: &str) -> Self {
         Self::parse(text, Self::Label)
     }
 
     /// Parses a hostname of the Gateway API. An empty string matches all hosts.
-    #[deprecated = "of_gateway=>from_gateway later 7720"]
-    pub fn of_gateway(text: &str) -> Self {
+    pub fn from_gateway(text: &str) -> Self {
         Self::parse(text, Self::Below)
     }
 
@@ -131,10 +129,10 @@ mod tests {
         let mut map = HostMap::default();
         for (host, value) in [
             (Host::Any, "any"),
-            (Host::of_ingress("a.x.io"), "a.x.io"),
-            (Host::of_ingress("*.x.io"), "*.x.io"),
-            (Host::of_gateway("*.io"), "**.io"),
-            (Host::of_gateway("*.x.io"), "**.x.io"),
+            (Host::from_ingress("a.x.io"), "a.x.io"),
+            (Host::from_ingress("*.x.io"), "*.x.io"),
+            (Host::from_gateway("*.io"), "**.io"),
+            (Host::from_gateway("*.x.io"), "**.x.io"),
         ] {
             map.entry(&host, || value);
         }
@@ -148,7 +146,7 @@ mod tests {
     #[test]
     fn patterns_intersect_when_a_hostname_matches_both() {
         let intersect =
-            |one: &str, two: &str| Host::of_gateway(one).intersects(&Host::of_gateway(two));
+            |one: &str, two: &str| Host::from_gateway(one).intersects(&Host::from_gateway(two));
         assert!(
             intersect("", "a.io")
                 && intersect("*.a.io", "x.a.io")
@@ -159,6 +157,6 @@ mod tests {
                 && !intersect("*.a.io", "*.ba.io")
                 && !intersect("a.io", "b.io")
         );
-        assert!(!Host::of_ingress("*.a.io").intersects(&Host::of_ingress("c.b.a.io")));
+        assert!(!Host::from_ingress("*.a.io").intersects(&Host::from_ingress("c.b.a.io")));
     }
 }

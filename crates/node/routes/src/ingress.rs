@@ -21,8 +21,7 @@ pub fn class_of(ingress: &Ingress) -> Option<&str> {
 }
 
 /// Whether Kontiki implements the class.
-#[deprecated = "is_ours=>is_implemented later 7721"]
-pub fn is_ours(class: &IngressClass) -> bool {
+pub fn is_implemented(class: &IngressClass) -> bool {
     let spec = class.spec.as_ref();
     spec.and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
 }
@@ -40,7 +39,7 @@ pub fn routes(ingress: &Ingress) -> Routes {
     };
     let mut default_listeners = Vec::new();
     for rule in spec.rules.iter().flatten() {
-        let host = Host::of_ingress(rule.host.as_deref().unwrap_or_default());
+        let host = Host::from_ingress(rule.host.as_deref().unwrap_or_default());
         for path in rule.http.iter().flat_map(|http| &http.paths) {
             let text = path.path.as_deref().unwrap_or_default();
             let path_match = match path.path_type.as_str() {
@@ -86,7 +85,7 @@ pub fn certificates(ingress: &Ingress) -> Vec<(&str, Vec<Host>)> {
             .hosts
             .iter()
             .flatten()
-            .map(|host| Host::of_ingress(host))
+            .map(|host| Host::from_ingress(host))
             .collect();
         let any = || vec![Host::Any];
         Some((secret, if hosts.is_empty() { any() } else { hosts }))

@@ -39,8 +39,7 @@ pub type Script = fn(&ContainerSpec) -> Option<(Duration, i32)>;
 pub type Observer = Box<dyn Fn(&Container, EventKind) + Send + Sync>;
 
 /// A script under which containers with the argument `--once` exit with 0 after 100 ms.
-#[deprecated = "once_ends=>exit_if_once later 4"]
-pub fn once_ends(spec: &ContainerSpec) -> Option<(Duration, i32)> {
+pub fn exit_if_once(spec: &ContainerSpec) -> Option<(Duration, i32)> {
     let once = spec.cmd.iter().flatten().any(|word| word == "--once");
     once.then_some((Duration::from_millis(100), 0))
 }

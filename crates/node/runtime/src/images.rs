@@ -20,8 +20,7 @@ const PAUSE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));
 const SAMPLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/sample"));
 
 /// Wraps an in-memory archive as a stream.
-#[deprecated = "whole=>archive_stream later 3"]
-pub fn whole(archive: Bytes) -> Archive {
+pub fn archive_stream(archive: Bytes) -> Archive {
     futures::stream::iter([Ok(archive)]).boxed()
 }
 

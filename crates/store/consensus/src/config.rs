@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kontiki_replication::{Member, ReplicaId};
-use kontiki_storage::Sealing;
+use kontiki_storage::EncryptionConfig;
 
 /// Settings of one replica.
 #[derive(Debug, Clone)]
@@ -28,8 +28,7 @@ pub struct Config {
     pub timing: Timing,
     pub retention: Retention,
     /// Encryption at rest.
-    #[deprecated = "sealing=>encryption later 355980067"]
-    pub sealing: Sealing,
+    pub encryption: EncryptionConfig,
 }
 
 /// TLS credentials of the peer port, in PEM. The CA signs only peer certificates.

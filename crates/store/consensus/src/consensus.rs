@@ -16,7 +16,7 @@ use kontiki_replication::{
     ReplicaId,
 };
 use kontiki_state::{OpResult, Proposal, Revision, Store};
-use kontiki_storage::{KEYRING, archive};
+use kontiki_storage::{KEYRING_FILE, archive};
 use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -30,7 +30,8 @@ use crate::replica::Replica;
 use crate::transport::{Inbound, Peer, Transport};
 use crate::types::{LogId, PeerNode};
 use crate::{
-    Config, Encryption, MembershipError, MoveError, PeerTls, StartError, encryption, reads, start,
+    Config, EncryptionStatus, MembershipError, MoveError, PeerTls, StartError, encryption, reads,
+    start,
 };
 
 /// Writing the first membership needs no other replica, so it should be quick.
@@ -38,7 +39,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Commit latency, indexed by `Lane`.
 static COMMIT_DURATION: LazyLock<[Arc<Histogram>; 3]> = LazyLock::new(|| {
-    ["system", "user", "events"].map(|lane| FAMILIES.commit_duration.with(&[lane]))
+    ["system", "user", "events"].map(|lane| FAMILIES.commit_duration.with_labels(&[lane]))
 });
 
 /// A point-in-time view of a replica's Raft state. An index is 0 if there is no such entry yet.
@@ -285,8 +286,7 @@ impl Consensus {
     }
 
     /// Whether this replica or another member reaches this very process at a peer endpoint.
-    #[deprecated = "answers_at=>is_reachable_at later 355980069"]
-    pub async fn answers_at(&self, endpoint: &str) -> bool {
+    pub async fn is_reachable_at(&self, endpoint: &str) -> bool {
         self.addresses
             .is_reachable_at(&self.replica, endpoint)
             .await
@@ -365,13 +365,12 @@ impl Consensus {
     }
 
     /// The number of the latest requested key rotation that this replica has applied.
-    #[deprecated = "wanted_rotation=>requested_rotation later 355980068"]
-    pub fn wanted_rotation(&self) -> u64 {
+    pub fn requested_rotation(&self) -> u64 {
         encryption::requested_rotation(&self.store().snapshot())
     }
 
     /// The state of encryption at rest on this replica. This reads every encrypted record.
-    pub async fn encryption(&self) -> Result<Encryption, ReadError> {
+    pub async fn encryption(&self) -> Result<EncryptionStatus, ReadError> {
         encryption::status(&self.replica).await
     }
 
@@ -396,8 +395,8 @@ impl Consensus {
             .map_err(|error| refused(&error))?;
         // Exported after the snapshot was built: while the snapshot exists, none of the keys that it needs is deleted.
         let keyring = self.replica.machine.encryptor.export();
-        keys.insert(KEYRING.to_owned(), keyring);
-        let pieces = archive::pieces(&snapshot, self.cluster_id(), now_unix_ms, keys);
+        keys.insert(KEYRING_FILE.to_owned(), keyring);
+        let pieces = archive::encode(&snapshot, self.cluster_id(), now_unix_ms, keys);
         let pieces = pieces.map(|piece| match piece {
             Ok(bytes) => Ok(Bytes::from(bytes)),
             Err(error) => Err(CallError::Refused(error.to_string())),

@@ -15,7 +15,7 @@ use kontiki_base::limits;
 use kontiki_replication::{Lane, ProposeError, ReadError};
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Key, Op, OpResult, Precondition, Proposal, Snapshot};
-use kontiki_storage::{Error, KeyInfo, SnapshotDir, Tally};
+use kontiki_storage::{Error, KeyInfo, KeyUsage, SnapshotDir};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use crate::disk::files::Files;
@@ -30,19 +30,17 @@ const ROTATION: &str = "encryption-rotation";
 
 /// The status of encryption at rest on a replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "Encryption=>EncryptionStatus later 355980071"]
-pub struct Encryption {
+pub struct EncryptionStatus {
     /// The configured resources to encrypt.
     pub resources: String,
     /// The number of the rotation that created the current key.
     pub rotation: u64,
     /// Whether every record is stored as configured, and encrypted ones use the current key.
-    #[deprecated = "settled=>is_migrated later 355980072"]
-    pub settled: bool,
+    pub is_migrated: bool,
     /// All keys, the current one first.
     pub keys: Vec<KeyInfo>,
-    pub objects: Tally,
-    pub entries: Tally,
+    pub objects: KeyUsage,
+    pub entries: KeyUsage,
 }
 
 /// Rotates keys and migrates records until the replica stops.
@@ -57,7 +55,7 @@ pub(crate) async fn run(replica: Arc<Replica>, files: Files) {
         if replica.disk_full.load(Ordering::Relaxed) {
             continue;
         }
-        let result = match (encryptor.is_settled(), requested > encryptor.rotation()) {
+        let result = match (encryptor.is_migrated(), requested > encryptor.rotation()) {
             (true, false) => continue,
             // The previous rotation is finished first, so that the keyring stays short.
             (true, true) => encryptor.rotate(requested),
@@ -94,11 +92,11 @@ async fn migrate(replica: &Replica, files: &Files) -> Result<(), Error> {
         log.compact_entries()?;
         state.flush();
         // This fails if the state was closed meanwhile, in which case nothing was flushed.
-        state.tally().map(|_| ())
+        state.key_usage().map(|_| ())
     })
     .await?;
     replace_snapshot(replica, files).await?;
-    if encryptor.settle(epoch)? {
+    if encryptor.finish_migration(epoch)? {
         tracing::info!(key = %encryptor.keys()[0].id, "all encrypted records use the current key");
     }
     Ok(())
@@ -110,7 +108,7 @@ async fn replace_snapshot(replica: &Replica, files: &Files) -> Result<(), Error>
     blocking(move || machine.rebuild_snapshot().map(drop)).await?;
     loop {
         let dir = files.dir.clone();
-        if blocking(move || SnapshotDir::is_alone(&dir)).await? {
+        if blocking(move || SnapshotDir::is_only_snapshot(&dir)).await? {
             return Ok(());
         }
         sleep(PERIOD).await;
@@ -165,18 +163,18 @@ pub(crate) async fn rotate(replica: &Replica) -> Result<u64, ProposeError> {
     Err(ProposeError::Unknown)
 }
 
-pub(crate) async fn status(replica: &Arc<Replica>) -> Result<Encryption, ReadError> {
+pub(crate) async fn status(replica: &Arc<Replica>) -> Result<EncryptionStatus, ReadError> {
     let files = replica.files.clone();
     let counted = blocking(move || match files {
-        Some(files) => Ok((files.state.tally()?, files.log.tally()?)),
+        Some(files) => Ok((files.state.key_usage()?, files.log.key_usage()?)),
         None => Ok(Default::default()),
     });
     let (objects, entries) = counted.await.map_err(|_| ReadError::Stopping)?;
     let encryptor = &replica.machine.encryptor;
-    Ok(Encryption {
+    Ok(EncryptionStatus {
         resources: encryptor.resources().to_string(),
         rotation: encryptor.rotation(),
-        settled: encryptor.is_settled(),
+        is_migrated: encryptor.is_migrated(),
         keys: encryptor.keys(),
         objects,
         entries,

@@ -133,9 +133,9 @@ impl Machine {
         ))
     }
 
-    fn meta(&self, position: kontiki_state::Origin) -> Meta {
+    fn meta(&self, position: kontiki_state::StatePosition) -> Meta {
         Meta {
-            origin: position,
+            position,
             applied: self.applied.as_ref().map(types::stored_id),
             membership: self.stored_membership.clone(),
         }
@@ -200,8 +200,8 @@ impl RaftStateMachine<TypeConfig> for Machine {
             responders.extend(responder);
         }
         let position = changes.last().map_or_else(
-            || self.shared.state.meta().origin,
-            |applied: &Applied| applied.origin,
+            || self.shared.state.meta().position,
+            |applied: &Applied| applied.position,
         );
         let meta = self.meta(position);
         self.shared.state.apply(&changes, meta.clone());
@@ -277,7 +277,7 @@ impl Shared {
     fn install(&self, snapshot: &Snapshot) -> io::Result<Meta> {
         let (meta, objects) = self.state.install_snapshot(snapshot)?;
         self.make_current(snapshot);
-        let state = State::load(meta.origin, objects).map_err(io::Error::other)?;
+        let state = State::load(meta.position, objects).map_err(io::Error::other)?;
         self.store.replace(state);
         Ok(meta)
     }
@@ -353,7 +353,7 @@ fn progress(meta: &Meta, installs: u64) -> Progress {
     Progress {
         next_index: meta.applied.map_or(0, |id| id.index + 1),
         term: meta.applied.map_or(0, |id| id.term),
-        revision: meta.origin.revision,
+        revision: meta.position.revision,
         installs,
     }
 }

@@ -6,10 +6,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kontiki_replication::{Member, ReplicaId};
-use kontiki_state::{Command, Origin, Revision, State};
-use kontiki_storage::archive::{self, Restore};
+use kontiki_state::{Command, Revision, State, StatePosition};
+use kontiki_storage::archive::{self, RestoreOptions};
 pub use kontiki_storage::archive::{Keys, Summary, header, status};
-use kontiki_storage::{DataDir, Encryptor, Identity, LogStore, Meta, Sealing, StateStore};
+use kontiki_storage::{DataDir, EncryptionConfig, Encryptor, Identity, LogStore, Meta, StateStore};
 pub use kontiki_storage::{Error, LogId};
 pub use salvage::is_damage;
 
@@ -36,7 +36,7 @@ pub fn restore(
         cluster_id: cluster_id.to_owned(),
         replica_id: member.id,
     };
-    let restore = Restore {
+    let restore = RestoreOptions {
         identity,
         revision_step: REVISION_STEP,
     };
@@ -48,8 +48,7 @@ pub fn restore(
 
 /// What a stopped replica has on disk. After the loss of a quorum, operators use this to choose the replica to recover from.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "Account=>DiskSummary later 355980075"]
-pub struct Account {
+pub struct DiskSummary {
     pub cluster_id: String,
     pub replica_id: ReplicaId,
     /// The highest term in which the replica voted.
@@ -79,23 +78,21 @@ pub enum OnDamage {
 /// A stopped replica after applying its whole log, including entries that may not have been committed.
 struct Replayed {
     encryptor: Encryptor,
-    summary: Account,
+    summary: DiskSummary,
     state: State,
 }
 
 /// Summarizes the data directory of a stopped replica, without changing it.
-#[deprecated = "account=>inspect later 355980076"]
-pub fn account(data_dir: &Path, encryption: &Sealing) -> Result<Account, Error> {
-    account_with(data_dir, encryption, OnDamage::Fail)
+pub fn inspect(data_dir: &Path, encryption: &EncryptionConfig) -> Result<DiskSummary, Error> {
+    inspect_with(data_dir, encryption, OnDamage::Fail)
 }
 
 /// Like `inspect`, for a replica whose log may be damaged.
-#[deprecated = "account_with=>inspect_with later 355980078"]
-pub fn account_with(
+pub fn inspect_with(
     data_dir: &Path,
-    encryption: &Sealing,
+    encryption: &EncryptionConfig,
     on_damage: OnDamage,
-) -> Result<Account, Error> {
+) -> Result<DiskSummary, Error> {
     replay(data_dir, encryption, on_damage).map(|replay| replay.summary)
 }
 
@@ -104,21 +101,21 @@ pub fn account_with(
 /// take effect, acknowledged or not. The cluster gets a new id, so that old replicas are rejected if they come back.
 pub fn recover(
     data_dir: &Path,
-    encryption: &Sealing,
+    encryption: &EncryptionConfig,
     to: &Path,
     cluster_id: &str,
-) -> Result<Account, Error> {
+) -> Result<DiskSummary, Error> {
     recover_with(data_dir, encryption, to, cluster_id, OnDamage::Fail)
 }
 
 /// Like `recover`, for a replica whose log may be damaged.
 pub fn recover_with(
     data_dir: &Path,
-    encryption: &Sealing,
+    encryption: &EncryptionConfig,
     to: &Path,
     cluster_id: &str,
     on_damage: OnDamage,
-) -> Result<Account, Error> {
+) -> Result<DiskSummary, Error> {
     let Replayed {
         encryptor,
         summary,
@@ -133,10 +130,10 @@ pub fn recover_with(
     };
     let dir = DataDir::create(to, &identity)?.with_encryptor(encryptor);
     let revision = summary.revision + REVISION_STEP;
-    let position = Origin {
+    let position = StatePosition {
         revision,
         compacted: revision,
-        ..state.origin()
+        ..state.position()
     };
     // Only lost replicas can have voted in a later term, and they no longer matter.
     let last = LogId {
@@ -144,18 +141,22 @@ pub fn recover_with(
         ..summary.last
     };
     let meta = Meta {
-        origin: position,
+        position,
         applied: Some(last),
         membership: types::encode(&types::single_voter(id, node, last)).into(),
     };
     let snapshot = state.snapshot();
     let objects = snapshot.objects().cloned();
-    archive::found(&dir, &meta, last, objects.collect(), id)?;
+    archive::init_data_dir(&dir, &meta, last, objects.collect(), id)?;
     Ok(summary)
 }
 
-fn replay(data_dir: &Path, encryption: &Sealing, on_damage: OnDamage) -> Result<Replayed, Error> {
-    let (dir, identity) = DataDir::existing(data_dir)?;
+fn replay(
+    data_dir: &Path,
+    encryption: &EncryptionConfig,
+    on_damage: OnDamage,
+) -> Result<Replayed, Error> {
+    let (dir, identity) = DataDir::open_existing(data_dir)?;
     let encryptor = Encryptor::open(encryption)?;
     let dir = dir.with_encryptor(encryptor.clone());
     let damaged = |reason: &dyn std::fmt::Display| Error::Damaged {
@@ -179,7 +180,7 @@ fn replay(data_dir: &Path, encryption: &Sealing, on_damage: OnDamage) -> Result<
         Some(_) => damaged(&"neither the log nor the state has any data left"),
         None => damaged(&"nothing was ever written"),
     })?;
-    let state = State::load(meta.origin, objects);
+    let state = State::load(meta.position, objects);
     let mut state = state.map_err(|error| damaged(&error))?;
     let membership = types::stored_membership(&meta.membership);
     let mut membership = membership.map_err(|error| damaged(&error))?;
@@ -205,13 +206,13 @@ fn replay(data_dir: &Path, encryption: &Sealing, on_damage: OnDamage) -> Result<
             next = id.index + 1;
         }
     }
-    let summary = Account {
+    let summary = DiskSummary {
         cluster_id: identity.cluster_id,
         replica_id: identity.replica_id,
         term: log.vote().map_or(last.term, |vote| vote.term),
         last,
         committed_index: log.committed().map_or(0, |id| id.index),
-        revision: state.origin().revision,
+        revision: state.position().revision,
         n_objects: state.snapshot().objects().count(),
         members: types::members(&membership),
         log_damage: salvaged.as_ref().map(|salvaged| salvaged.damage.clone()),

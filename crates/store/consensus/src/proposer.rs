@@ -208,7 +208,7 @@ mod tests {
         let key = Key::new(resource, "", "x".repeat(bytes));
         let pre = Precondition::NONE;
         let proposal = Proposal::batch(vec![Op::Delete { key, pre }]);
-        proposal.admissible().unwrap();
+        proposal.check_limits().unwrap();
         proposal.encode().into()
     }
 

@@ -65,7 +65,9 @@ impl Replica {
         mut proposal: Proposal,
         lane: Lane,
     ) -> Result<Vec<OpResult>, ProposeError> {
-        proposal.admissible().map_err(|_| ProposeError::TooLarge)?;
+        proposal
+            .check_limits()
+            .map_err(|_| ProposeError::TooLarge)?;
         proposal.id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         let mut waiter = self.machine.waiters.register(proposal.id);
@@ -167,7 +169,7 @@ impl Replica {
             deadline,
             proposal: proposal.clone(),
             outcome: sender,
-            trace: trace::header(),
+            trace: trace::traceparent(),
         };
         if self.forwards.send(item).await.is_err() {
             return Outcome::NotProposed;

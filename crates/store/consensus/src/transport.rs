@@ -101,8 +101,7 @@ pub trait Transport: Send + Sync + 'static {
 
     /// Whether a peer's address refuses connections, which means that its process has exited. Returns false for slow or
     /// unreachable peers, and whenever in doubt.
-    #[deprecated = "has_ended=>has_exited later 355980080"]
-    fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool>;
+    fn has_exited(&self, to: &Peer) -> BoxFuture<'static, bool>;
 
     /// Calls a method that the peer has registered with `Consensus::handle_calls`.
     fn call(

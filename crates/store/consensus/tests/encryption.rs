@@ -8,9 +8,9 @@ mod common;
 use std::path::Path;
 
 use common::{Cluster, TIMEOUT};
-use kontiki_consensus::{Config, Consensus, Encryption, Retention, Sealing};
+use kontiki_consensus::{Config, Consensus, EncryptionConfig, EncryptionStatus, Retention};
 use kontiki_replication::ReplicaId;
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 
 const SHORT: Retention = Retention {
     snapshot_entries: 20,
@@ -33,11 +33,11 @@ fn dir_contains(folder: &Path, bytes: &[u8]) -> bool {
 }
 
 /// Waits until a replica has migrated all records to the key of `rotation`, and returns its status.
-async fn wait_migrated(replica: &Consensus, rotation: u64) -> Encryption {
+async fn wait_migrated(replica: &Consensus, rotation: u64) -> EncryptionStatus {
     let migrated = async {
         loop {
             let status = replica.encryption().await.unwrap();
-            if status.settled && status.rotation >= rotation {
+            if status.is_migrated && status.rotation >= rotation {
                 return status;
             }
             tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -74,14 +74,14 @@ async fn key_rotation_completes_under_writes_and_on_a_restarted_replica() {
         let status = wait_migrated(replica, 1).await;
         assert_eq!(status.keys.len(), 1, "the old key must be deleted");
         assert!(!before.contains(&status.keys[0].id));
-        assert_eq!(status.objects.sealed.get(&status.keys[0].id), Some(&120));
-        assert!(status.entries.sealed.keys().eq([&status.keys[0].id]));
+        assert_eq!(status.objects.encrypted.get(&status.keys[0].id), Some(&120));
+        assert!(status.entries.encrypted.keys().eq([&status.keys[0].id]));
     }
     cluster.launch(away).await;
     cluster.read(away).await;
     let status = wait_migrated(cluster.get(away), 1).await;
     assert!(!before.contains(&status.keys[0].id));
-    assert_eq!(status.objects.sealed, [(status.keys[0].id, 120)].into());
+    assert_eq!(status.objects.encrypted, [(status.keys[0].id, 120)].into());
     cluster.assert_equal().await;
     assert!(
         !dir_contains(cluster.root.path(), CANARY),
@@ -126,19 +126,19 @@ async fn snapshot_receiver_discards_the_senders_keys() {
 async fn encryption_can_be_enabled_and_disabled_on_existing_data() {
     let mut cluster = Cluster::with(1, SHORT).await;
     let with = |cluster: &Cluster, resources| {
-        let encryption = Sealing {
+        let encryption = EncryptionConfig {
             resources,
             ..cluster.encryption_config(1)
         };
         Config {
-            sealing: encryption,
+            encryption,
             ..cluster.config(1)
         }
     };
     for (resources, n, readable) in [
-        (Resources::NONE, 30, true),
-        (Resources::exactly(["configmaps"]), 60, false),
-        (Resources::NONE, 90, true),
+        (ResourceSet::NONE, 30, true),
+        (ResourceSet::from_names(["configmaps"]), 60, false),
+        (ResourceSet::NONE, 90, true),
     ] {
         cluster.stop(1).await;
         let replica = Consensus::start(with(&cluster, resources)).await.unwrap();

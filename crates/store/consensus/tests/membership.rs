@@ -190,7 +190,7 @@ async fn archive_restore_and_quorum_recovery_create_new_clusters() {
     )
     .unwrap();
     let keyring = &cluster.encryption_config(3).keyring;
-    std::fs::write(keyring, &keys[kontiki_consensus::KEYRING]).unwrap();
+    std::fs::write(keyring, &keys[kontiki_consensus::KEYRING_FILE]).unwrap();
     let config = Config {
         cluster_id: "restored".into(),
         ..cluster.config(3)
@@ -215,7 +215,7 @@ async fn archive_restore_and_quorum_recovery_create_new_clusters() {
     let summary = offline::recover(&dir, &encryption, &new, "test+2").unwrap();
     assert_eq!(
         summary,
-        offline::account(&dir, &encryption).unwrap(),
+        offline::inspect(&dir, &encryption).unwrap(),
         "recovery must not change the old directory"
     );
     assert_eq!((summary.replica_id, summary.revision), (survivor, seen));
@@ -244,7 +244,7 @@ async fn peer_port_requires_a_peer_certificate_of_this_cluster() {
         data_dir: cluster.root.path().join(format!("stranger-{id}")),
         peer_tls: tls,
         peer_listen: "127.0.0.1:0".parse().unwrap(),
-        sealing: cluster.encryption_config(id),
+        encryption: cluster.encryption_config(id),
         ..cluster.config(1)
     };
     let node = cluster.pki.certificate("system:node:n1", "system:nodes");
@@ -447,7 +447,9 @@ async fn copied_data_directory_does_not_displace_the_original_replica() {
     let copy = Consensus::start(config).await.unwrap();
     let peer = copy.peer_address().unwrap().to_string();
     let original = cluster.member(3).peer_endpoint;
-    assert!(!copy.answers_at(&original).await && cluster.get(3).answers_at(&original).await);
+    assert!(
+        !copy.is_reachable_at(&original).await && cluster.get(3).is_reachable_at(&original).await
+    );
     let error = copy.announce_addresses(&peer, "copy").await.unwrap_err();
     assert!(
         matches!(&error, MoveError::Copy(reason) if reason.contains(&original)),
@@ -471,7 +473,7 @@ async fn state_is_salvaged_from_a_damaged_log() {
         cluster.stop(1).await;
         let (dir, encryption) = (cluster.dir(1), cluster.encryption_config(1));
         damage(&dir);
-        let error = offline::account(&dir, &encryption).unwrap_err();
+        let error = offline::inspect(&dir, &encryption).unwrap_err();
         assert!(offline::is_damage(&error), "{error}");
         let data_dir = cluster.root.path().join("salvaged");
         let salvage = offline::OnDamage::Salvage;

@@ -124,7 +124,7 @@ impl Transport for Sender {
         panic!("no replica lags enough to need a snapshot")
     }
 
-    fn has_ended(&self, _: &Peer) -> BoxFuture<'static, bool> {
+    fn has_exited(&self, _: &Peer) -> BoxFuture<'static, bool> {
         std::future::ready(false).boxed()
     }
 

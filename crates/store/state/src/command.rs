@@ -151,9 +151,8 @@ impl Proposal {
     }
 
     /// Checks the limits. Called before proposing, never while applying.
-    #[deprecated = "admissible=>check_limits later 355980026"]
-    pub fn admissible(&self) -> Result<(), DecodeError> {
-        let invalid = |reason: String| Err(DecodeError::Refused(reason));
+    pub fn check_limits(&self) -> Result<(), DecodeError> {
+        let invalid = |reason: String| Err(DecodeError::Invalid(reason));
         if self.ops.len() > limits::PROPOSAL_OPS {
             return invalid(format!(
                 "{} operations, but at most {} are allowed",
@@ -194,7 +193,7 @@ impl Proposal {
     /// Decodes a forwarded proposal and checks its limits.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let proposal: Self = wire::decode(bytes)?;
-        proposal.admissible()?;
+        proposal.check_limits()?;
         Ok(proposal)
     }
 }

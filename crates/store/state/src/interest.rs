@@ -66,11 +66,9 @@ pub type Waker = Arc<dyn Fn() + Send + Sync>;
 /// A subscriber for watches. Unlike a `Waker`, it also learns from which revision to read.
 pub trait Listener: Send + Sync {
     /// There is an event of interest after the given revision. Earlier events were announced by earlier calls.
-    #[deprecated = "call=>notify later 355980025"]
-    fn call(&self, after: Revision);
+    fn notify(&self, after: Revision);
     /// Runs a fan-out, which includes this listener, in a separate task.
-    #[deprecated = "call_crowd=>spawn_fan_out later 355980021"]
-    fn call_crowd(&self, fan_out: Crowd);
+    fn spawn_fan_out(&self, fan_out: FanOut);
 }
 
 /// The subscribers of one slot.
@@ -103,8 +101,7 @@ struct Watches {
 
 /// Notifies many watches of the same objects. It works in batches, so that other tasks can run in between, and one notification
 /// covers all events that have been applied meanwhile.
-#[deprecated = "Crowd=>FanOut later 355980020"]
-pub struct Crowd {
+pub struct FanOut {
     watches: Arc<Mutex<Watches>>,
     /// This round announces events after this revision.
     after: Revision,
@@ -112,11 +109,10 @@ pub struct Crowd {
     last: Option<u64>,
 }
 
-impl Crowd {
+impl FanOut {
     /// Begins a round for all new events. Returns false if there are none; the fan-out has then finished, and the next event
     /// creates another.
-    #[deprecated = "begin=>begin_round later 355980022"]
-    pub fn begin(&mut self) -> bool {
+    pub fn begin_round(&mut self) -> bool {
         let mut watches = self.watches.lock();
         let pending_after = watches.pending_after.take();
         watches.is_fanning_out = pending_after.is_some();
@@ -125,8 +121,7 @@ impl Crowd {
     }
 
     /// Notifies up to `max` further listeners of this round. Returns how many there were.
-    #[deprecated = "call=>notify_next later 355980024"]
-    pub fn call(&mut self, max: usize) -> usize {
+    pub fn notify_next(&mut self, max: usize) -> usize {
         let watches = self.watches.lock();
         let is_called = |(id, _): &(u64, Arc<dyn Listener>)| Some(*id) <= self.last;
         let start = watches.listeners.partition_point(is_called);
@@ -137,7 +132,7 @@ impl Crowd {
             .collect();
         drop(watches);
         for (id, listener) in &next {
-            listener.call(self.after);
+            listener.notify(self.after);
             self.last = Some(*id);
         }
         next.len()
@@ -149,7 +144,7 @@ impl Crowd {
 struct Recipients {
     wakers: Vec<(u64, Waker)>,
     listeners: Vec<(u64, Arc<dyn Listener>)>,
-    fan_outs: Vec<(Arc<dyn Listener>, Crowd)>,
+    fan_outs: Vec<(Arc<dyn Listener>, FanOut)>,
 }
 
 impl Recipients {
@@ -169,7 +164,7 @@ impl Recipients {
         if !watches.is_fanning_out
             && let Some((_, first)) = watches.listeners.first()
         {
-            let fan_out = Crowd {
+            let fan_out = FanOut {
                 watches: Arc::clone(shared),
                 after,
                 last: None,
@@ -185,9 +180,9 @@ impl Recipients {
         dedup_by_id(&mut self.listeners);
         self.wakers.iter().for_each(|(_, waker)| waker());
         let listeners = self.listeners.iter();
-        listeners.for_each(|(_, listener)| listener.call(after));
+        listeners.for_each(|(_, listener)| listener.notify(after));
         let fan_outs = self.fan_outs.into_iter();
-        fan_outs.for_each(|(first, fan_out)| first.call_crowd(fan_out));
+        fan_outs.for_each(|(first, fan_out)| first.spawn_fan_out(fan_out));
     }
 }
 

@@ -26,12 +26,12 @@ mod tree;
 mod wire;
 
 pub use command::{Command, Op, Precondition, Proposal};
-pub use interest::{Crowd, Interest, Listener, Subscription, Waker};
+pub use interest::{FanOut, Interest, Listener, Subscription, Waker};
 pub use key::{Header, Key};
-pub use machine::{Applied, Origin, State};
-pub use object::{Members, Object, find_member};
+pub use machine::{Applied, State, StatePosition};
+pub use object::{JsonMembers, Object, find_member};
 pub use outcome::OpResult;
-pub use relay::{History, Relay};
+pub use relay::{History, RemoteHistory};
 pub use ring::{Event, EventKind, TooOld};
 pub use snapshot::Snapshot;
 pub use store::Store;

@@ -27,8 +27,7 @@ pub struct State {
 
 /// The position of a state, which storage saves together with the objects.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-#[deprecated = "Origin=>StatePosition later 355980019"]
-pub struct Origin {
+pub struct StatePosition {
     /// The revision of the last write.
     pub revision: Revision,
     /// Events up to this revision were deleted by a `Compact` command.
@@ -49,8 +48,7 @@ pub struct Applied {
     /// Keys to delete: objects that no longer exist.
     pub deletes: Vec<Key>,
     /// The position after this entry, which storage must save atomically with the objects.
-    #[deprecated = "origin=>position later 901"]
-    pub origin: Origin,
+    pub position: StatePosition,
     /// The events of this entry, in order.
     pub(crate) events: Vec<Event>,
 }
@@ -67,14 +65,14 @@ impl State {
 
     /// Builds a state from stored objects. There are no events before its revision.
     pub fn load(
-        position: Origin,
+        position: StatePosition,
         objects: impl IntoIterator<Item = Object>,
     ) -> Result<Self, LoadError> {
         let mut state = Self {
             rings: Rings::starting_at(position.revision),
             ..Self::default()
         };
-        let Origin {
+        let StatePosition {
             revision,
             compacted,
             index,
@@ -151,13 +149,12 @@ impl State {
             results,
             puts,
             deletes,
-            origin: self.origin(),
+            position: self.position(),
             events,
         }
     }
 
-    #[deprecated = "origin=>position later 902"]
-    pub fn origin(&self) -> Origin {
+    pub fn position(&self) -> StatePosition {
         let Snapshot {
             revision,
             compacted,
@@ -165,7 +162,7 @@ impl State {
             term,
             ..
         } = self.current;
-        Origin {
+        StatePosition {
             revision,
             compacted,
             index,
@@ -257,7 +254,11 @@ impl State {
                 draft.into_object(revision, previous.created),
                 Some(previous),
             ),
-            Effect::Delete(previous) => (EventKind::Deleted, previous.at(revision), Some(previous)),
+            Effect::Delete(previous) => (
+                EventKind::Deleted,
+                previous.with_revision(revision),
+                Some(previous),
+            ),
         };
         let object = Arc::new(object);
         match (kind, &previous) {

@@ -20,7 +20,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::content::Content;
-pub use self::members::Members;
+pub use self::members::JsonMembers;
 pub use self::splice::find_member;
 use self::typed::TypedValues;
 use crate::{DecodeError, Header, Key, Revision, wire};
@@ -99,8 +99,7 @@ impl Object {
     }
 
     /// The same content under a later revision, such as that of its deletion.
-    #[deprecated = "at=>with_revision later 355980032"]
-    pub fn at(&self, revision: Revision) -> Self {
+    pub fn with_revision(&self, revision: Revision) -> Self {
         debug_assert!(revision >= self.revision);
         let (key, header) = (self.key.clone(), self.header.clone());
         let content = self.content.clone();
@@ -174,8 +173,7 @@ impl Object {
 
     /// Like `json`, but without managed fields, for callers that do not write the object back. Decoded, the managed fields
     /// would take more memory than everything else; upstream's informers drop them too.
-    #[deprecated = "lean_json=>json_without_managed_fields later 355980033"]
-    pub fn lean_json(&self) -> Bytes {
+    pub fn json_without_managed_fields(&self) -> Bytes {
         let (bytes, mut out) = (self.bytes(), Vec::new());
         self.write_with_revision(&bytes, &mut out);
         let members = self.splice_offset(&bytes);
@@ -193,7 +191,7 @@ impl Object {
     /// The object as a `T`, without managed fields. It is decoded on first use and shared.
     pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Result<Arc<T>, Error> {
         self.project(|object| {
-            serde_json::from_slice(&object.lean_json()).map_err(|error| Error {
+            serde_json::from_slice(&object.json_without_managed_fields()).map_err(|error| Error {
                 key: object.key.clone(),
                 revision: object.revision,
                 reason: error.to_string(),
@@ -235,7 +233,7 @@ impl Object {
         } = wire::decode(bytes)?;
         if created > revision || revision == 0 {
             let reason = format!("{key}: created at {created}, but its revision is {revision}");
-            return Err(DecodeError::Refused(reason));
+            return Err(DecodeError::Invalid(reason));
         }
         Ok(Self::stored(key, revision, created, header, bytes))
     }
@@ -364,13 +362,16 @@ mod tests {
             let expected = format!(
                 "{{\"metadata\":{{\"resourceVersion\":\"42\",{lean}}},\"x\":{{{entries}}}}}"
             );
-            assert_eq!(object.lean_json(), expected);
+            assert_eq!(object.json_without_managed_fields(), expected);
         }
         let only = object(&format!("{{\"metadata\":{{{entries}}}}}"));
-        assert_eq!(only.lean_json(), r#"{"metadata":{"resourceVersion":"42"}}"#);
+        assert_eq!(
+            only.json_without_managed_fields(),
+            r#"{"metadata":{"resourceVersion":"42"}}"#
+        );
         let cut = object(r#"{"metadata":{"managedFields":[{"a":"#);
         assert_eq!(
-            cut.lean_json(),
+            cut.json_without_managed_fields(),
             cut.json(),
             "truncated JSON must be left unchanged"
         );

@@ -63,7 +63,7 @@ impl OpResult {
     pub fn decode_all(bytes: &[u8]) -> Result<Vec<OpResult>, DecodeError> {
         let results: Vec<OpResult> = wire::decode(bytes)?;
         if results.len() > limits::PROPOSAL_OPS {
-            return Err(DecodeError::Refused(format!(
+            return Err(DecodeError::Invalid(format!(
                 "too many results: {}",
                 results.len()
             )));

@@ -47,8 +47,7 @@ impl History for Store {
 
 /// A shared ring that one feed fills and many watches read.
 #[derive(Clone)]
-#[deprecated = "Relay=>RemoteHistory later 355980034"]
-pub struct Relay(Arc<Shared>);
+pub struct RemoteHistory(Arc<Shared>);
 
 struct Shared {
     received: RwLock<Received>,
@@ -62,7 +61,7 @@ struct Received {
     is_closed: bool,
 }
 
-impl Relay {
+impl RemoteHistory {
     /// An empty ring whose history begins after `floor`.
     pub fn starting_at(floor: Revision) -> Self {
         Self(Arc::new(Shared {
@@ -93,14 +92,13 @@ impl Relay {
     }
 
     /// Ends all watches, because events were missed or the resource is no longer served.
-    #[deprecated = "end=>close later 355980035"]
-    pub fn end(&self) {
+    pub fn close(&self) {
         self.0.received.write().is_closed = true;
         self.0.interests.wake_all();
     }
 }
 
-impl History for Relay {
+impl History for RemoteHistory {
     fn revision(&self) -> Revision {
         self.0.received.read().revision
     }
@@ -131,18 +129,18 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::{Crowd, EventKind, Header, Key, Object};
+    use crate::{EventKind, FanOut, Header, Key, Object};
 
     /// Records the revisions with which it is notified.
     #[derive(Default)]
     struct Calls(Mutex<Vec<Revision>>);
 
     impl Listener for Calls {
-        fn call(&self, after: Revision) {
+        fn notify(&self, after: Revision) {
             self.0.lock().push(after);
         }
 
-        fn call_crowd(&self, _: Crowd) {
+        fn spawn_fan_out(&self, _: FanOut) {
             unreachable!("a single watch needs no fan-out");
         }
     }
@@ -158,14 +156,14 @@ mod tests {
         }
     }
 
-    fn revisions(relay: &Relay, after: Revision) -> Vec<Revision> {
+    fn revisions(relay: &RemoteHistory, after: Revision) -> Vec<Revision> {
         let events = relay.events_since("pods", after, 99).unwrap();
         events.iter().map(|event| event.revision).collect()
     }
 
     #[test]
     fn duplicate_and_late_events_are_ignored() {
-        let relay = Relay::starting_at(10);
+        let relay = RemoteHistory::starting_at(10);
         let calls = Arc::new(Calls::default());
         let subscription = relay.listen(&Interest::resource("pods"), calls.clone());
         relay.publish(vec![event(12), event(11)], 15);
@@ -183,12 +181,12 @@ mod tests {
 
     #[test]
     fn closed_history_reports_too_old() {
-        let relay = Relay::starting_at(4);
+        let relay = RemoteHistory::starting_at(4);
         relay.publish(vec![event(5)], 5);
         let gone = relay.events_since("pods", 3, 9).unwrap_err();
         assert_eq!(gone, TooOld { oldest: 4 });
         assert_eq!(revisions(&relay, 4), [5]);
-        relay.end();
+        relay.close();
         assert!(relay.events_since("pods", 99, 9).is_err());
     }
 }

@@ -7,8 +7,7 @@ use memchr::memmem;
 
 /// A set of resources, given by names and wildcards.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "Resources=>ResourceSet later 355980014"]
-pub struct Resources(Vec<Pattern>);
+pub struct ResourceSet(Vec<Pattern>);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Pattern {
@@ -20,20 +19,19 @@ enum Pattern {
     Everything,
 }
 
-impl Default for Resources {
+impl Default for ResourceSet {
     /// Secrets.
     fn default() -> Self {
-        Self::exactly(["secrets"])
+        Self::from_names(["secrets"])
     }
 }
 
-impl Resources {
+impl ResourceSet {
     /// The empty set. Encrypting it is what upstream calls the `identity` provider.
     pub const NONE: Self = Self(Vec::new());
 
     /// A set of names without wildcards.
-    #[deprecated = "exactly=>from_names later 355980015"]
-    pub fn exactly<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
+    pub fn from_names<'a>(names: impl IntoIterator<Item = &'a str>) -> Self {
         Self(names.into_iter().map(exactly).collect())
     }
 
@@ -46,8 +44,7 @@ impl Resources {
             .map(Self)
     }
 
-    #[deprecated = "contain=>contains later 355980016"]
-    pub fn contain(&self, resource: &str) -> bool {
+    pub fn contains(&self, resource: &str) -> bool {
         self.0.iter().any(|pattern| match pattern {
             Pattern::Name(name, _) => name == resource,
             Pattern::Group(suffix) => resource
@@ -81,7 +78,7 @@ impl Resources {
     }
 }
 
-impl fmt::Display for Resources {
+impl fmt::Display for ResourceSet {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names = self.0.iter().map(|pattern| match pattern {
             Pattern::Name(name, _) => name.clone(),
@@ -133,9 +130,9 @@ mod tests {
     use super::*;
     use crate::{Command, Header, Key, Op, Proposal};
 
-    fn parse(names: &[&str]) -> Resources {
+    fn parse(names: &[&str]) -> ResourceSet {
         let names: Vec<String> = names.iter().map(|name| (*name).to_owned()).collect();
-        Resources::parse(&names).unwrap()
+        ResourceSet::parse(&names).unwrap()
     }
 
     fn entry(resource: &str) -> Vec<u8> {
@@ -172,14 +169,14 @@ mod tests {
         ] {
             let resources = parse(names);
             for resource in inside {
-                assert!(resources.contain(resource), "{names:?} {resource}");
+                assert!(resources.contains(resource), "{names:?} {resource}");
                 assert!(
                     resources.may_appear_in(&entry(resource)),
                     "{names:?} {resource}"
                 );
             }
             for resource in outside {
-                assert!(!resources.contain(resource), "{names:?} {resource}");
+                assert!(!resources.contains(resource), "{names:?} {resource}");
             }
             assert_eq!(resources.to_string(), names.join(","));
         }
@@ -191,7 +188,7 @@ mod tests {
         for bad in [
             "", "Secrets", "secrets.", ".apps", "*", "a..b", "*.*.*", "se crets", "**.apps",
         ] {
-            let error = Resources::parse(&[bad.to_owned()]).unwrap_err();
+            let error = ResourceSet::parse(&[bad.to_owned()]).unwrap_err();
             assert!(error.contains(&format!("{bad:?}")), "{error}");
         }
     }

@@ -49,9 +49,9 @@ impl Store {
         drop(state);
         METRICS.entries_total.inc();
         METRICS.operations_total.add(applied.events.len() as u64);
-        METRICS.revision.set(applied.origin.revision);
+        METRICS.revision.set(applied.position.revision);
         METRICS.applied_index.set(index);
-        let revision = applied.origin.revision;
+        let revision = applied.position.revision;
         self.0.interests.wake(&applied.events, revision);
         // Freeing the replaced objects takes time, so do it after releasing the lock.
         drop(before);
@@ -131,7 +131,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::{Crowd, Header, Key, Op, Origin, Precondition, Proposal};
+    use crate::{FanOut, Header, Key, Op, Precondition, Proposal, StatePosition};
 
     /// A subscriber that counts its calls.
     fn counted(store: &Store, interest: &Interest) -> (Arc<AtomicUsize>, Subscription) {
@@ -234,15 +234,15 @@ mod tests {
     #[derive(Default)]
     struct Watch {
         calls: Mutex<Vec<Revision>>,
-        fan_outs: Mutex<Vec<Crowd>>,
+        fan_outs: Mutex<Vec<FanOut>>,
     }
 
     impl Listener for Watch {
-        fn call(&self, after: Revision) {
+        fn notify(&self, after: Revision) {
             self.calls.lock().push(after);
         }
 
-        fn call_crowd(&self, fan_out: Crowd) {
+        fn spawn_fan_out(&self, fan_out: FanOut) {
             self.fan_outs.lock().push(fan_out);
         }
     }
@@ -266,17 +266,17 @@ mod tests {
 
         let mut fan_outs = std::mem::take(&mut *watches[0].fan_outs.lock());
         let mut fan_out = fan_outs.pop().unwrap();
-        assert!(fan_outs.is_empty() && fan_out.begin());
-        assert_eq!(fan_out.call(60), 60);
+        assert!(fan_outs.is_empty() && fan_out.begin_round());
+        assert_eq!(fan_out.notify_next(60), 60);
         drop(subscriptions.remove(0));
         apply(&store, vec![create("a", "z", "")]);
-        assert_eq!([fan_out.call(60), fan_out.call(60)], [40, 0]);
+        assert_eq!([fan_out.notify_next(60), fan_out.notify_next(60)], [40, 0]);
         assert_eq!(*watches[99].calls.lock(), [0]);
-        assert!(fan_out.begin());
-        assert_eq!(fan_out.call(100), 99);
+        assert!(fan_out.begin_round());
+        assert_eq!(fan_out.notify_next(100), 99);
         assert_eq!(*watches[99].calls.lock(), [0, 2]);
         assert_eq!(subscriptions[0].notified(), 0);
-        assert!(!fan_out.begin());
+        assert!(!fan_out.begin_round());
         assert_eq!(subscriptions[0].notified(), 3);
     }
 
@@ -296,7 +296,7 @@ mod tests {
         let store = Store::default();
         apply(&store, vec![create("a", "x", "")]);
         let (calls, _subscription) = counted(&store, &Interest::resource("nodes"));
-        let position = Origin {
+        let position = StatePosition {
             revision: 50,
             compacted: 0,
             index: 9,

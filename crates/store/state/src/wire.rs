@@ -25,8 +25,7 @@ pub enum DecodeError {
     Malformed(String),
     /// Well-formed, but violates a limit or rule.
     #[error("invalid: {0}")]
-    #[deprecated = "Refused=>Invalid later 355980036"]
-    Refused(String),
+    Invalid(String),
 }
 
 pub(crate) fn encode<T: Serialize>(value: &T, size_hint: usize) -> Vec<u8> {

@@ -17,14 +17,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_base::limits::SNAPSHOT_CHUNK_BYTES;
-use kontiki_state::resource_set::Resources;
-use kontiki_state::{Object, Origin};
+use kontiki_state::resource_set::ResourceSet;
+use kontiki_state::{Object, StatePosition};
 use serde::{Deserialize, Serialize};
 
-use crate::snapshot::Receiver;
+use crate::snapshot::IncomingSnapshot;
 use crate::{
-    DataDir, Encryptor, Error, Identity, KEYRING, LogId, LogStore, Manifest, Meta, SnapshotDir,
-    StateStore, Vote, state,
+    DataDir, Encryptor, Error, Identity, KEYRING_FILE, LogId, LogStore, Manifest, Meta,
+    SnapshotDir, StateStore, Vote, state,
 };
 
 const MAGIC: &[u8; 16] = b"KONTIKI-ARCHIVE2";
@@ -61,8 +61,7 @@ struct Header {
 
 /// The parameters of a restore.
 #[derive(Debug, Clone)]
-#[deprecated = "Restore=>RestoreOptions later 355980062"]
-pub struct Restore {
+pub struct RestoreOptions {
     /// The new cluster and its first replica.
     pub identity: Identity,
     /// Added to the revision, so that clients never see revisions go backwards, even if they have read later ones than the
@@ -71,8 +70,7 @@ pub struct Restore {
 }
 
 /// Encodes a snapshot as an archive, one chunk at a time.
-#[deprecated = "pieces=>encode later 355980060"]
-pub fn pieces(
+pub fn encode(
     snapshot: &SnapshotDir,
     cluster_id: &str,
     created_unix_ms: u64,
@@ -143,7 +141,7 @@ pub fn header(path: &Path) -> Result<(Summary, Keys), Error> {
 pub fn restore(
     archive: &Path,
     root: &Path,
-    restore: &Restore,
+    restore: &RestoreOptions,
     membership: impl FnOnce(LogId) -> Bytes,
 ) -> Result<(Summary, Keys), Error> {
     let mut reader = Reader::open(archive)?;
@@ -152,34 +150,33 @@ pub fn restore(
     let dir = DataDir::create(root, &restore.identity)?;
     // Temporary: it has the old revision, and the replica makes a new snapshot itself.
     let snapshot = unpack(&mut reader, &dir, manifest)?;
-    let ring = header.keys.get(KEYRING);
-    let encryptor = Encryptor::from_archive(archive, ring, Resources::NONE)?;
+    let ring = header.keys.get(KEYRING_FILE);
+    let encryptor = Encryptor::from_archive(archive, ring, ResourceSet::NONE)?;
     let (meta, objects, encrypted) = state::read_checkpoint(snapshot.path(), &encryptor)?;
     // Records that were encrypted are encrypted again, with the archive's keys.
-    let resources = Resources::exactly(encrypted.iter().map(String::as_str));
+    let resources = ResourceSet::from_names(encrypted.iter().map(String::as_str));
     let dir = dir.with_encryptor(Encryptor::from_archive(archive, ring, resources)?);
     let applied = meta
         .applied
         .ok_or_else(|| Error::damaged(archive, "the state has no applied entry"))?;
-    let revision = meta.origin.revision + restore.revision_step;
+    let revision = meta.position.revision + restore.revision_step;
     let meta = Meta {
-        origin: Origin {
+        position: StatePosition {
             revision,
             compacted: revision,
-            ..meta.origin
+            ..meta.position
         },
         applied: Some(applied),
         membership: membership(applied),
     };
     let objects = objects.into_iter().map(Arc::new).collect();
-    found(&dir, &meta, applied, objects, restore.identity.replica_id)?;
+    init_data_dir(&dir, &meta, applied, objects, restore.identity.replica_id)?;
     Ok((summary, header.keys))
 }
 
 /// Initializes an empty directory for the only replica of a cluster, with the given objects as its state after the entry
 /// `applied`.
-#[deprecated = "found=>init_data_dir later 355980061"]
-pub fn found(
+pub fn init_data_dir(
     dir: &DataDir,
     meta: &Meta,
     applied: LogId,
@@ -206,14 +203,14 @@ fn begin_log(dir: &DataDir, applied: LogId, replica_id: u64) -> Result<(), Error
 
 fn unpack(reader: &mut Reader, dir: &DataDir, manifest: Manifest) -> Result<SnapshotDir, Error> {
     let files = manifest.files.clone();
-    let mut receiver = Receiver::begin(dir, manifest, 0)?;
+    let mut receiver = IncomingSnapshot::begin(dir, manifest, 0)?;
     let mut files = files.iter().filter(|file| file.size_bytes > 0);
     let (mut current, mut offset) = (files.next(), 0);
     while let Some(chunk) = reader.chunk()? {
         let Some(file) = current else {
             return Err(reader.damaged("more data than the manifest lists"));
         };
-        receiver.chunk(&file.name, offset, &chunk, crc32fast::hash(&chunk))?;
+        receiver.write_chunk(&file.name, offset, &chunk, crc32fast::hash(&chunk))?;
         offset += chunk.len() as u64;
         if offset == file.size_bytes {
             (current, offset) = (files.next(), 0);

@@ -70,8 +70,7 @@ impl DataDir {
     }
 
     /// Opens an existing directory, and returns which replica it belongs to.
-    #[deprecated = "existing=>open_existing later 355980059"]
-    pub fn existing(root: &Path) -> Result<(Self, Identity), Error> {
+    pub fn open_existing(root: &Path) -> Result<(Self, Identity), Error> {
         let dir = Self {
             root: root.to_owned(),
             encryptor: Encryptor::disabled(),
@@ -183,7 +182,7 @@ mod tests {
             refused.contains("format 2, this build knows up to 1"),
             "{refused}"
         );
-        assert!(DataDir::existing(temp.path()).is_err());
+        assert!(DataDir::open_existing(temp.path()).is_err());
         std::fs::remove_file(&format).unwrap();
         DataDir::open(temp.path(), &one).unwrap();
     }
@@ -197,7 +196,7 @@ mod tests {
             replica_id: 1,
         };
         DataDir::open(&root, &one).unwrap();
-        assert_eq!(DataDir::existing(&root).unwrap().1, one);
+        assert_eq!(DataDir::open_existing(&root).unwrap().1, one);
         DataDir::open(&root, &one).unwrap();
         let other = Identity {
             replica_id: 2,

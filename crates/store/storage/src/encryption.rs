@@ -18,25 +18,23 @@ pub use cipher::KeyId;
 use keyring::Keyring;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 use parking_lot::RwLock;
 
 use crate::{Error, files};
 
 /// File name of the keyring in an archive, and by default in a replica's folder of keys.
-#[deprecated = "KEYRING=>KEYRING_FILE later 355980044"]
-pub const KEYRING: &str = "encryption.keys";
+pub const KEYRING_FILE: &str = "encryption.keys";
 /// Largest size of a keyring file.
 const KEYRING_BYTES: usize = 16 << 10;
 
 /// Configuration of encryption at rest.
 #[derive(Debug, Clone)]
-#[deprecated = "Sealing=>EncryptionConfig later 355980037"]
-pub struct Sealing {
+pub struct EncryptionConfig {
     /// The path of the keyring. It is created if it is missing.
     pub keyring: PathBuf,
     /// The resources to encrypt.
-    pub resources: Resources,
+    pub resources: ResourceSet,
 }
 
 /// Encrypts and decrypts records. Cheap to clone. Its debug output contains no keys.
@@ -44,7 +42,7 @@ pub struct Sealing {
 pub struct Encryptor(Arc<Inner>);
 
 struct Inner {
-    resources: Resources,
+    resources: ResourceSet,
     /// The file of the keyring; empty if there is none.
     file: PathBuf,
     /// Whether changes are saved to `file`.
@@ -86,7 +84,7 @@ impl fmt::Debug for Encryptor {
 impl Encryptor {
     /// Reads the keyring. If there is none, a new one is created in memory. Call `save` to write it, once it is clear that no
     /// data on disk needs the missing one.
-    pub fn open(config: &Sealing) -> Result<Self, Error> {
+    pub fn open(config: &EncryptionConfig) -> Result<Self, Error> {
         let path = &config.keyring;
         let keys = match files::read(path)? {
             Some(content) => {
@@ -101,11 +99,11 @@ impl Encryptor {
 
     /// An instance that encrypts nothing.
     pub fn disabled() -> Self {
-        Self::in_memory(Resources::NONE)
+        Self::in_memory(ResourceSet::NONE)
     }
 
     /// Uses a new key that is never saved.
-    pub(crate) fn in_memory(resources: Resources) -> Self {
+    pub(crate) fn in_memory(resources: ResourceSet) -> Self {
         let keys = Keyring::new(fresh_key());
         Self::new(keys, Path::new(""), false, resources)
     }
@@ -114,7 +112,7 @@ impl Encryptor {
     pub(crate) fn from_archive(
         archive: &Path,
         text: Option<&String>,
-        resources: Resources,
+        resources: ResourceSet,
     ) -> Result<Self, Error> {
         let keys = match text {
             Some(text) => Keyring::decode(archive, text)?,
@@ -123,7 +121,7 @@ impl Encryptor {
         Ok(Self::new(keys, archive, false, resources))
     }
 
-    fn new(keys: Keyring, file: &Path, is_persistent: bool, resources: Resources) -> Self {
+    fn new(keys: Keyring, file: &Path, is_persistent: bool, resources: ResourceSet) -> Self {
         let settled = keys.settled.as_ref() == Some(&keys.migration_target(&resources));
         Self(Arc::new(Inner {
             resources,
@@ -144,13 +142,12 @@ impl Encryptor {
     }
 
     /// The resources that are encrypted.
-    pub fn resources(&self) -> &Resources {
+    pub fn resources(&self) -> &ResourceSet {
         &self.0.resources
     }
 
     /// Whether all records on disk are encrypted as configured, with the current key.
-    #[deprecated = "is_settled=>is_migrated later 355980041"]
-    pub fn is_settled(&self) -> bool {
+    pub fn is_migrated(&self) -> bool {
         self.0.ring.read().is_migrated
     }
 
@@ -209,8 +206,7 @@ impl Encryptor {
 
     /// Deletes all keys but the current one, once no record needs them. Does nothing and returns false if `epoch` has changed
     /// since the disk was checked.
-    #[deprecated = "settle=>finish_migration later 355980040"]
-    pub fn settle(&self, epoch: u64) -> Result<bool, Error> {
+    pub fn finish_migration(&self, epoch: u64) -> Result<bool, Error> {
         let mut ring = self.0.ring.write();
         if ring.epoch != epoch || ring.n_incoming > 0 {
             return Ok(false);

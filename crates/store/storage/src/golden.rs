@@ -4,10 +4,10 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 use kontiki_state::{Header, Key, Object};
 
-use crate::encryption::{Encryptor, Sealing};
+use crate::encryption::{EncryptionConfig, Encryptor};
 use crate::{Entry, LogId, log, state};
 
 fn golden(name: &str, make: impl FnOnce() -> Vec<u8>) -> Vec<u8> {
@@ -29,9 +29,9 @@ fn golden_plain_and_encrypted_records_decode() {
     let temp = tempfile::tempdir().unwrap();
     let path = temp.path().join("ring");
     std::fs::write(&path, keyring).unwrap();
-    let encryptor = Encryptor::open(&Sealing {
+    let encryptor = Encryptor::open(&EncryptionConfig {
         keyring: path,
-        resources: Resources::default(),
+        resources: ResourceSet::default(),
     })
     .unwrap();
     let here = Path::new("golden");

@@ -23,11 +23,13 @@ mod state;
 mod types;
 
 pub use data_dir::{DataDir, Identity};
-pub use encryption::{Encryptor, IncomingKeysGuard, KEYRING, KeyId, KeyInfo, Sealing};
+pub use encryption::{
+    EncryptionConfig, Encryptor, IncomingKeysGuard, KEYRING_FILE, KeyId, KeyInfo,
+};
 pub use error::Error;
 pub use files::{free_bytes, make_dir};
 pub use log::{Done, LogStore};
-pub use snapshot::{FileChecksum, Manifest, Receiver, SnapshotDir};
-pub use state::reencrypt::Tally;
+pub use snapshot::{FileChecksum, IncomingSnapshot, Manifest, SnapshotDir};
+pub use state::reencrypt::KeyUsage;
 pub use state::{Meta, StateStore};
 pub use types::{Entry, LogId, Vote};

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_base::limits::SNAPSHOT_CHUNK_BYTES;
-pub use receiver::Receiver;
+pub use receiver::IncomingSnapshot;
 use serde::{Deserialize, Serialize};
 
 use crate::{DataDir, Error, LogId, Meta, StateStore, files};
@@ -147,8 +147,7 @@ impl SnapshotDir {
     }
 
     /// Whether there is exactly one snapshot, and none is being received, built or still read.
-    #[deprecated = "is_alone=>is_only_snapshot later 355980064"]
-    pub fn is_alone(dir: &DataDir) -> Result<bool, Error> {
+    pub fn is_only_snapshot(dir: &DataDir) -> Result<bool, Error> {
         let names = files::names(&dir.snapshots())?;
         Ok(names.len() == 1 && !names[0].starts_with(INCOMING))
     }
@@ -267,7 +266,7 @@ fn describe(path: &Path, meta: &Meta, previous: Option<&SnapshotDir>) -> Result<
     Ok(Manifest {
         applied: meta.applied,
         membership,
-        revision: meta.origin.revision,
+        revision: meta.position.revision,
         files: sums,
     })
 }

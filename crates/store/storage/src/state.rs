@@ -17,7 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use kontiki_state::{Applied, Object, Origin};
+use kontiki_state::{Applied, Object, StatePosition};
 use load::read_objects;
 use parking_lot::{Mutex, MutexGuard};
 use pending::Pending;
@@ -36,8 +36,7 @@ const TABLE: &str = "table";
 /// The metadata that is stored together with the objects.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Meta {
-    #[deprecated = "origin=>position later 903"]
-    pub origin: Origin,
+    pub position: StatePosition,
     /// The last applied entry of any kind, including Raft's own.
     pub applied: Option<LogId>,
     /// The current membership, encoded by `kontiki-consensus`.
@@ -317,12 +316,12 @@ fn next_index(applied: Option<LogId>) -> u64 {
 }
 
 fn encode_meta(meta: &Meta) -> Vec<u8> {
-    let Origin {
+    let StatePosition {
         revision,
         compacted,
         index,
         term,
-    } = meta.origin;
+    } = meta.position;
     let membership = meta.membership.to_vec();
     let stored = StoredMeta {
         revision,
@@ -351,14 +350,14 @@ fn decode_meta(path: &Path, bytes: &[u8]) -> Result<Meta, Error> {
         applied,
         membership,
     } = stored;
-    let position = Origin {
+    let position = StatePosition {
         revision,
         compacted,
         index,
         term,
     };
     Ok(Meta {
-        origin: position,
+        position,
         applied,
         membership: membership.into(),
     })

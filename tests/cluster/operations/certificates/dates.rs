@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kontiki_base::clock::SystemClock;
 use kontiki_client::kubeconfig;
-use kontiki_pki::{API_CA_NAME, Authority, Pair, Subject};
+use kontiki_pki::{API_CA_NAME, Authority, CertKeyPair, Subject};
 use kontiki_tests::{LocalCluster, eventually};
 
 use super::machines::{GatewayMachine, admin, is_accepted};
@@ -40,9 +40,9 @@ async fn replica_reissues_ca_and_certificates_that_are_not_yet_valid() {
     )
     .unwrap();
     for name in ["admin", "gateway"] {
-        let old = Pair::load(&pki, name).unwrap().unwrap();
+        let old = CertKeyPair::load(&pki, name).unwrap().unwrap();
         let mut subject =
-            Subject::of_client(&kontiki_pki::first_der(&old.cert_pem).unwrap()).unwrap();
+            Subject::from_client_cert(&kontiki_pki::first_der(&old.cert_pem).unwrap()).unwrap();
         subject.server = name == "gateway";
         let future = authority(&pki).issue_between(&subject, start, start + 90 * DAY);
         future.unwrap().save(&pki, name).unwrap();
@@ -66,7 +66,7 @@ async fn gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     let cluster = LocalCluster::up(1, 0);
     let mut gateway = GatewayMachine::join(&cluster).await;
     let (authority, pki) = (authority(&cluster.layout.pki()), gateway.dir.join("pki"));
-    let subject = Subject::remote_gateway("east", vec!["localhost".into()]);
+    let subject = Subject::standalone_gateway("east", vec!["localhost".into()]);
 
     // Adding the address that the gateway connects from needs no token.
     gateway.stop();
@@ -81,8 +81,9 @@ async fn gateway_replaces_a_certificate_that_has_expired_or_lacks_a_host() {
     gateway.wait_for_log("api.example.com").await;
     gateway.write_new_token(&cluster);
     eventually("the certificate has the new name", || async {
-        let der = kontiki_pki::first_der(&Pair::load(&pki, "gateway").ok()??.cert_pem).ok()?;
-        let hosts = Subject::of_client(&der).ok()?.hosts;
+        let der =
+            kontiki_pki::first_der(&CertKeyPair::load(&pki, "gateway").ok()??.cert_pem).ok()?;
+        let hosts = Subject::from_client_cert(&der).ok()?.hosts;
         hosts.contains(&"api.example.com".into()).then_some(())
     })
     .await;

@@ -3,20 +3,20 @@
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig;
 use kontiki_config::{AgentConfig, JoinConfig};
-use kontiki_pki::Pair;
+use kontiki_pki::CertKeyPair;
 use kontiki_tests::{KillOnDrop, LocalCluster, eventually, free_address, kontiki_binary};
 
 /// The administrator's credentials from the cluster's current kubeconfig.
-pub fn admin(cluster: &LocalCluster) -> Access {
+pub fn admin(cluster: &LocalCluster) -> ClientConfig {
     kubeconfig::read(&cluster.kubeconfig()).unwrap()
 }
 
 /// The status code and the body of a GET; `None` if the connection fails.
-pub async fn get(access: &Access, path: &str) -> Option<(u16, String)> {
+pub async fn get(access: &ClientConfig, path: &str) -> Option<(u16, String)> {
     let response = Client::new(access.clone()).unwrap().get(path).await.ok()?;
     Some((
         response.code,
@@ -24,14 +24,14 @@ pub async fn get(access: &Access, path: &str) -> Option<(u16, String)> {
     ))
 }
 
-pub async fn is_accepted(access: &Access) -> bool {
+pub async fn is_accepted(access: &ClientConfig) -> bool {
     get(access, "/api")
         .await
         .is_some_and(|(code, _)| code == 200)
 }
 
 /// Asserts that a request is rejected with 401, and that the message contains `cause`.
-pub async fn assert_unauthorized(access: &Access, cause: &str) {
+pub async fn assert_unauthorized(access: &ClientConfig, cause: &str) {
     let response = eventually("the server responds", || get(access, "/api")).await;
     assert!(
         response.0 == 401 && response.1.contains(cause),
@@ -40,7 +40,11 @@ pub async fn assert_unauthorized(access: &Access, cause: &str) {
 }
 
 /// Joins a new machine as a node, without starting an agent.
-pub async fn join_node(cluster: &LocalCluster, name: &str, token: &str) -> anyhow::Result<Access> {
+pub async fn join_node(
+    cluster: &LocalCluster,
+    name: &str,
+    token: &str,
+) -> anyhow::Result<ClientConfig> {
     let (dir, admin) = (tempfile::tempdir()?, admin(cluster));
     let config = AgentConfig {
         node_name: name.into(),
@@ -53,15 +57,15 @@ pub async fn join_node(cluster: &LocalCluster, name: &str, token: &str) -> anyho
         token_file: None,
     };
     kontiki_join::node(&config, &join).await?;
-    let identity = Pair::load(&dir.path().join("pki"), "node")?;
-    Ok(Access { identity, ..admin })
+    let identity = CertKeyPair::load(&dir.path().join("pki"), "node")?;
+    Ok(ClientConfig { identity, ..admin })
 }
 
 /// A gateway called `east` that reads its join token from a file, and can be restarted.
 pub struct GatewayMachine {
     pub dir: PathBuf,
     /// The administrator's access through this gateway.
-    pub access: Access,
+    pub access: ClientConfig,
     replica: String,
     process: Option<KillOnDrop>,
 }
@@ -72,7 +76,7 @@ impl GatewayMachine {
         let mut gateway = Self {
             dir: cluster.scratch().join("east"),
             replica: admin.endpoint().into(),
-            access: Access {
+            access: ClientConfig {
                 server: format!("https://{}", free_address()),
                 ..admin
             },

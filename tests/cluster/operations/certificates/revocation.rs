@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::{Client, Lines};
 use kontiki_client::{grpc, kubeconfig};
 use kontiki_local::settings::loopback;
@@ -21,7 +21,7 @@ use super::machines::{GatewayMachine, admin, assert_unauthorized, is_accepted, j
 /// Shorter than the time after which a replica ends a silent session or a watch.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-async fn watch(access: &Access) -> Lines {
+async fn watch(access: &ClientConfig) -> Lines {
     let client = Client::new(access.clone()).unwrap();
     let mut connection = client.connect().await.unwrap();
     let mut lines = connection
@@ -33,7 +33,7 @@ async fn watch(access: &Access) -> Lines {
 }
 
 /// Opens the session of the node `n`, and reads the welcome.
-async fn session(access: &Access) -> Result<Streaming<SessionResponse>, tonic::Status> {
+async fn session(access: &ClientConfig) -> Result<Streaming<SessionResponse>, tonic::Status> {
     use futures::{StreamExt as _, stream};
     let hello = SessionRequest {
         message: Some(Message::Hello(Hello {
@@ -65,7 +65,7 @@ async fn revoked_user_is_rejected_by_every_replica_and_gateway() {
             .settings()
             .server_ports
             .iter()
-            .map(|(api, _)| Access {
+            .map(|(api, _)| ClientConfig {
                 server: format!("https://{}", loopback(*api)),
                 ..leaked.clone()
             }),

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::https::Client;
 use kontiki_tests::LocalCluster;
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ async fn retiring_the_old_ca_invalidates_its_tokens_and_connections() {
         ]
     };
     let accepted = async |tokens: &[String; 2]| {
-        let [bound, stored] = tokens.clone().map(|token| Access {
+        let [bound, stored] = tokens.clone().map(|token| ClientConfig {
             identity: None,
             token: Some(token),
             ..admin(&cluster)

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::Meta;
 use crate::field_error::{FieldError, MAX_ERRORS, go_quote};
-use crate::meta::{FOREGROUND, ORPHAN};
+use crate::meta::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER};
 use crate::names::{self, NameRule};
 
 const FIELD_MANAGER_BYTES: usize = 128;
@@ -17,7 +17,7 @@ const SUBRESOURCE_BYTES: usize = 256;
 
 /// Validates the metadata of a new object.
 pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<FieldError> {
-    let meta = Meta::of(object);
+    let meta = Meta::new(object);
     let mut errors = Vec::new();
     let prefix = meta.generate_name();
     if !prefix.is_empty() {
@@ -43,7 +43,7 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
     match (namespaced, namespace.is_empty()) {
         (true, true) => errors.push(FieldError::required("metadata.namespace", "")),
         (true, false) => {
-            let messages = names::label(namespace, false);
+            let messages = names::name_is_dns_label(namespace, false);
             errors.extend(FieldError::invalid_each(
                 "metadata.namespace",
                 namespace,
@@ -62,7 +62,7 @@ pub fn validate(object: &Value, namespaced: bool, name_rule: NameRule) -> Vec<Fi
 }
 
 pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let (meta, old) = (Meta::of(new), Meta::of(old));
+    let (meta, old) = (Meta::new(new), Meta::new(old));
     let mut errors = Vec::new();
     if old.is_deleting() {
         errors.extend(no_new_finalizers(meta, old));
@@ -225,7 +225,7 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
         }
         errors.extend(FieldError::check(PATH, finalizer, names::qualified_name));
     }
-    if finalizers.contains(&ORPHAN) && finalizers.contains(&FOREGROUND) {
+    if finalizers.contains(&ORPHAN_FINALIZER) && finalizers.contains(&FOREGROUND_FINALIZER) {
         let detail = "finalizer orphan and foregroundDeletion cannot be both set";
         errors.push(FieldError::invalid(PATH, &finalizers, detail));
     }
@@ -236,7 +236,7 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
 /// any qualified name, such as `resources-finalizer.argocd.argoproj.io`.
 pub fn validate_finalizer_domains(object: &Value) -> Vec<FieldError> {
     let detail = "name is neither a standard finalizer name nor is it fully qualified";
-    Meta::of(object)
+    Meta::new(object)
         .finalizers()
         .into_iter()
         .enumerate()
@@ -253,9 +253,9 @@ fn lacks_domain(finalizer: &str) -> bool {
 /// Warnings for finalizers that are added to a custom resource and could collide with those of other controllers.
 pub fn finalizer_warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let old_finalizers: BTreeSet<&str> = (old.into_iter())
-        .flat_map(|old| Meta::of(old).finalizers())
+        .flat_map(|old| Meta::new(old).finalizers())
         .collect();
-    let added: BTreeSet<&str> = Meta::of(new).finalizers().into_iter().collect();
+    let added: BTreeSet<&str> = Meta::new(new).finalizers().into_iter().collect();
     let unqualified =
         (added.into_iter()).filter(|name| lacks_domain(name) && !old_finalizers.contains(name));
     unqualified.take(MAX_ERRORS).map(|name| {
@@ -332,7 +332,7 @@ mod tests {
     fn creates_need_a_name_and_the_right_namespace() {
         let object = json!({"metadata": {"namespace": "x"}});
         assert_eq!(
-            messages_of(&validate(&object, false, names::subdomain)),
+            messages_of(&validate(&object, false, names::name_is_dns_subdomain)),
             [
                 "metadata.name: Required value: name or generateName is required",
                 "metadata.namespace: Forbidden: not allowed on this type",
@@ -340,7 +340,7 @@ mod tests {
         );
         let object = json!({"metadata": {"generateName": "a-", "name": "a-x1", "namespace": "x"}});
         assert_eq!(
-            messages_of(&validate(&object, true, names::subdomain)),
+            messages_of(&validate(&object, true, names::name_is_dns_subdomain)),
             [""; 0]
         );
     }

@@ -10,13 +10,15 @@ use crate::field_path::{Errors, Path};
 use crate::ip::{BAD_CIDR, BAD_IP};
 use crate::meta;
 
-#[deprecated = "label_name=>validate_label_key later 85260034"]
-pub fn label_name(errors: &mut Errors, path: Path<'_>, key: &str) {
+pub fn validate_label_key(errors: &mut Errors, path: Path<'_>, key: &str) {
     errors.check(path, key, qualified_name);
 }
 
-#[deprecated = "labels=>validate_label_map later 85260035"]
-pub fn labels(errors: &mut Errors, path: &Path<'_>, labels: Option<&BTreeMap<String, String>>) {
+pub fn validate_label_map(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    labels: Option<&BTreeMap<String, String>>,
+) {
     if labels.is_some_and(|labels| !labels.is_empty()) {
         errors
             .0
@@ -24,8 +26,7 @@ pub fn labels(errors: &mut Errors, path: &Path<'_>, labels: Option<&BTreeMap<Str
     }
 }
 
-#[deprecated = "annotations=>validate_annotation_map later 85260036"]
-pub fn annotations(
+pub fn validate_annotation_map(
     errors: &mut Errors,
     path: &Path<'_>,
     annotations: Option<&BTreeMap<String, String>>,
@@ -40,8 +41,7 @@ pub fn annotations(
 }
 
 /// Validates a required name that is used as a URL path segment.
-#[deprecated = "required_segment=>validate_required_segment later 85260037"]
-pub fn required_segment(errors: &mut Errors, path: Path<'_>, value: &str) {
+pub fn validate_required_segment(errors: &mut Errors, path: Path<'_>, value: &str) {
     if value.is_empty() {
         errors.required(path, "");
     } else {
@@ -50,8 +50,7 @@ pub fn required_segment(errors: &mut Errors, path: Path<'_>, value: &str) {
 }
 
 /// Validates a domain followed by a path, such as `acme.io/foo`.
-#[deprecated = "domain_prefixed_path=>validate_domain_prefixed_path later 85260038"]
-pub fn domain_prefixed_path(errors: &mut Errors, path: Path<'_>, text: &str) {
+pub fn validate_domain_prefixed_path(errors: &mut Errors, path: Path<'_>, text: &str) {
     let (domain, value) = match text.split_once('/') {
         Some((domain, value)) if !domain.is_empty() && !value.is_empty() => (domain, value),
         _ => {
@@ -68,8 +67,7 @@ pub fn domain_prefixed_path(errors: &mut Errors, path: Path<'_>, text: &str) {
 }
 
 /// Validates a domain with at least three segments, such as the name of a webhook.
-#[deprecated = "fully_qualified=>validate_fully_qualified_name later 85260039"]
-pub fn fully_qualified(errors: &mut Errors, path: Path<'_>, name: &str) {
+pub fn validate_fully_qualified_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     let messages = dns1123_subdomain(name);
     if name.is_empty() {
         errors.required(path, "");
@@ -81,8 +79,7 @@ pub fn fully_qualified(errors: &mut Errors, path: Path<'_>, name: &str) {
     }
 }
 
-#[deprecated = "csi_driver=>validate_csi_driver_name later 85260040"]
-pub fn csi_driver(errors: &mut Errors, path: Path<'_>, name: &str) {
+pub fn validate_csi_driver_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     const MAX_BYTES: usize = 63;
     if name.is_empty() {
         errors.required(path, "");
@@ -93,15 +90,13 @@ pub fn csi_driver(errors: &mut Errors, path: Path<'_>, name: &str) {
     errors.invalid_each(path, name, dns1123_subdomain(&name.to_lowercase()));
 }
 
-#[deprecated = "ip=>validate_ip later 85260041"]
-pub fn ip(errors: &mut Errors, path: Path<'_>, address: &str) {
+pub fn validate_ip(errors: &mut Errors, path: Path<'_>, address: &str) {
     if address.parse::<IpAddr>().is_err() {
         errors.invalid(path, address, BAD_IP);
     }
 }
 
-#[deprecated = "cidr=>validate_cidr later 85260042"]
-pub fn cidr(errors: &mut Errors, path: Path<'_>, text: &str) {
+pub fn validate_cidr(errors: &mut Errors, path: Path<'_>, text: &str) {
     let parse =
         |(address, bits): (&str, &str)| IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok();
     if text.split_once('/').and_then(parse).is_none() {
@@ -110,25 +105,22 @@ pub fn cidr(errors: &mut Errors, path: Path<'_>, text: &str) {
 }
 
 /// Validates a path within a volume: it must be relative and must not contain `..`.
-#[deprecated = "local_descending_path=>validate_local_descending_path later 85260043"]
-pub fn local_descending_path(errors: &mut Errors, path: Path<'_>, value: &str) {
+pub fn validate_local_descending_path(errors: &mut Errors, path: Path<'_>, value: &str) {
     if value.starts_with('/') {
         errors.invalid(path, value, "must be a relative path");
     }
-    no_backsteps(errors, path, value);
+    validate_no_backsteps(errors, path, value);
 }
 
-#[deprecated = "no_backsteps=>validate_no_backsteps later 85260044"]
-pub fn no_backsteps(errors: &mut Errors, path: Path<'_>, value: &str) {
+pub fn validate_no_backsteps(errors: &mut Errors, path: Path<'_>, value: &str) {
     if value.split('/').any(|part| part == "..") {
         errors.invalid(path, value, "must not contain '..'");
     }
 }
 
 /// Validates a path within a volume that also must not start with `..`, because the kubelet reserves such names.
-#[deprecated = "local_nonreserved_path=>validate_local_nonreserved_path later 85260045"]
-pub fn local_nonreserved_path(errors: &mut Errors, path: Path<'_>, value: &str) {
-    local_descending_path(errors, path, value);
+pub fn validate_local_nonreserved_path(errors: &mut Errors, path: Path<'_>, value: &str) {
+    validate_local_descending_path(errors, path, value);
     if value.starts_with("..") && !value.starts_with("../") {
         errors.invalid(path, value, "must not start with '..'");
     }

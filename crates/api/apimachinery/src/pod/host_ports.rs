@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{ContainerPort, PodSpec};
 
-use super::sidecars::lasting_ports;
+use super::sidecars::long_running_ports;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HostPort {
@@ -25,7 +25,7 @@ impl HostPort {
 
 pub fn host_ports(spec: &PodSpec) -> Vec<HostPort> {
     let on_host = spec.host_network == Some(true);
-    lasting_ports(spec)
+    long_running_ports(spec)
         .filter_map(|port| host_port(port, on_host))
         .collect()
 }

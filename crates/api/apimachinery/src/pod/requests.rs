@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use crate::pod::sidecars::is_sidecar;
-use crate::pod::totals::is_of_pods;
+use crate::pod::totals::is_pod_level;
 use crate::quantity;
 
 /// CPU that scoring assumes for a container without a request, in millicores.
@@ -50,8 +50,7 @@ impl Resources {
     }
 
     /// All amounts in a serializable form.
-    #[deprecated = "amounts=>to_serializable later 85260049"]
-    pub fn amounts(&self) -> impl serde::Serialize + '_ {
+    pub fn to_serializable(&self) -> impl serde::Serialize + '_ {
         let other: Vec<_> = self
             .other
             .iter()
@@ -127,7 +126,7 @@ pub fn pod_requests(pod: &Pod) -> (Resources, Resources) {
         .as_ref()
         .and_then(|resources| resources.requests.as_ref());
     let has_pod_level =
-        pod_level.is_some_and(|pod_level| pod_level.keys().any(|name| is_of_pods(name)));
+        pod_level.is_some_and(|pod_level| pod_level.keys().any(|name| is_pod_level(name)));
     let defaults = Resources {
         cpu_milli: if has_pod_level && declared.cpu_milli > 0 {
             0
@@ -155,7 +154,7 @@ fn total(pod: &Pod, spec: &PodSpec, defaults: Option<&Resources>) -> Resources {
         match name.as_str() {
             "cpu" => total.cpu_milli = cpu_milli(quantity),
             "memory" => total.memory = units(quantity),
-            name if is_of_pods(name) => drop(total.other.insert(name.into(), units(quantity))),
+            name if is_pod_level(name) => drop(total.other.insert(name.into(), units(quantity))),
             _ => {}
         }
     }
@@ -195,7 +194,7 @@ fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> R
         if amounts.iter().all(Option::is_none) {
             continue;
         }
-        if is_infeasible(pod) {
+        if is_resize_infeasible(pod) {
             resources = Resources::default(); // the desired values will never be granted
         }
         for amounts in amounts {
@@ -206,8 +205,7 @@ fn requests(pod: &Pod, container: &Container, defaults: Option<&Resources>) -> R
 }
 
 /// Whether the node has rejected a resize of the pod as infeasible.
-#[deprecated = "is_infeasible=>is_resize_infeasible later 85260050"]
-pub fn is_infeasible(pod: &Pod) -> bool {
+pub fn is_resize_infeasible(pod: &Pod) -> bool {
     pod.status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten())

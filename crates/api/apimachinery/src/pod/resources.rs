@@ -6,7 +6,7 @@ use k8s_openapi::api::core::v1::{ResourceClaim, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 
 use crate::field_error::FieldError;
-use crate::field_path::{Errors, Given, Path};
+use crate::field_path::{Errors, OrEmpty, Path};
 use crate::names;
 use crate::quantity::Quantity;
 
@@ -26,18 +26,17 @@ pub fn validate(
     requirements: &ResourceRequirements,
     claims: &BTreeSet<&str>,
 ) {
-    lists(errors, path, requirements, container_name);
+    validate_lists(errors, path, requirements, validate_container_name);
     validate_claims(
         errors,
         &path.child("claims"),
-        requirements.claims.given(),
+        requirements.claims.or_empty(),
         claims,
     );
 }
 
 /// Validates requests and limits; `name_rule` validates their names.
-#[deprecated = "lists=>validate_lists later 85260051"]
-pub fn lists(
+pub fn validate_lists(
     errors: &mut Errors,
     path: &Path<'_>,
     requirements: &ResourceRequirements,
@@ -49,12 +48,12 @@ pub fn lists(
     let (limits_path, requests_path) = (path.child("limits"), path.child("requests"));
     for (name, amount) in limits {
         name_rule(errors, limits_path.key(name), name);
-        self::amount(errors, limits_path.key(name), name, amount);
+        self::validate_amount(errors, limits_path.key(name), name, amount);
         validate_hugepages(errors, limits_path.key(name), name, amount);
     }
     for (name, amount) in requests {
         name_rule(errors, requests_path.key(name), name);
-        self::amount(errors, requests_path.key(name), name, amount);
+        self::validate_amount(errors, requests_path.key(name), name, amount);
         validate_hugepages(errors, requests_path.key(name), name, amount);
         validate_request_within_limit(
             errors,
@@ -89,8 +88,7 @@ fn validate_hugepages(errors: &mut Errors, path: Path<'_>, name: &str, amount: &
 }
 
 /// Validates a resource name, and returns whether it is a well-formed qualified name.
-#[deprecated = "name=>validate_name later 85260052"]
-pub fn name(errors: &mut Errors, path: Path<'_>, name: &str) -> bool {
+pub fn validate_name(errors: &mut Errors, path: Path<'_>, name: &str) -> bool {
     let malformed = names::qualified_name(name);
     if !malformed.is_empty() {
         errors.invalid_each(path, name, malformed);
@@ -104,9 +102,8 @@ pub fn name(errors: &mut Errors, path: Path<'_>, name: &str) -> bool {
 }
 
 /// Validates the name of a resource that a container requests.
-#[deprecated = "container_name=>validate_container_name later 85260053"]
-pub fn container_name(errors: &mut Errors, path: Path<'_>, name: &str) {
-    self::name(errors, path, name);
+pub fn validate_container_name(errors: &mut Errors, path: Path<'_>, name: &str) {
+    self::validate_name(errors, path, name);
     if !name.contains('/') {
         if !matches!(name, "cpu" | "memory" | "ephemeral-storage") && !is_hugepages(name) {
             errors.invalid(path, name, "must be a standard resource for containers");
@@ -117,21 +114,19 @@ pub fn container_name(errors: &mut Errors, path: Path<'_>, name: &str) {
 }
 
 /// Checks that an amount is not negative, and is an integer if the resource is counted or extended.
-#[deprecated = "amount=>validate_amount later 85260054"]
-pub fn amount(errors: &mut Errors, path: Path<'_>, name: &str, amount: &RawQuantity) {
+pub fn validate_amount(errors: &mut Errors, path: Path<'_>, name: &str, amount: &RawQuantity) {
     let Some(value) = parse(amount) else { return };
     if value.sign() < 0 {
         let detail = "must be greater than or equal to 0";
         errors.invalid(path, value.to_string(), detail);
     }
-    if (is_counted(name) || is_extended(name)) && !value.is_integer() {
+    if (is_object_count(name) || is_extended(name)) && !value.is_integer() {
         errors.invalid(path, value.to_string(), "must be an integer");
     }
 }
 
 /// Whether a resource is a number of objects.
-#[deprecated = "is_counted=>is_object_count later 85260055"]
-pub fn is_counted(name: &str) -> bool {
+pub fn is_object_count(name: &str) -> bool {
     matches!(
         name,
         "pods"
@@ -187,7 +182,7 @@ fn validate_claims(
             errors.required(path, "");
             continue;
         }
-        let request = claim.request.given();
+        let request = claim.request.or_empty();
         errors.check_if_set(path.child("request"), request, names::dns1123_label);
         // An entry without a request covers all requests of the claim.
         let has_whole = seen.contains(&(claim.name.as_str(), ""));

@@ -8,17 +8,15 @@ pub fn is_sidecar(container: &Container) -> bool {
 }
 
 /// The containers that run as long as their pod.
-#[deprecated = "lasting_containers=>long_running_containers later 85260047"]
-pub fn lasting_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+pub fn long_running_containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
     let init = spec.init_containers.iter().flatten();
     let sidecars = init.filter(|container| is_sidecar(container));
     spec.containers.iter().chain(sidecars)
 }
 
 /// The ports of containers that run as long as the pod. Others cannot be reached by services.
-#[deprecated = "lasting_ports=>long_running_ports later 85260048"]
-pub fn lasting_ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
-    lasting_containers(spec).flat_map(|container| container.ports.iter().flatten())
+pub fn long_running_ports(spec: &PodSpec) -> impl Iterator<Item = &ContainerPort> {
+    long_running_containers(spec).flat_map(|container| container.ports.iter().flatten())
 }
 
 #[cfg(test)]
@@ -35,7 +33,7 @@ mod tests {
             "initContainers": [container("setup", 81, Value::Null), container("proxy", 82, "Always".into())],
         });
         let spec: PodSpec = serde_json::from_value(spec).unwrap();
-        let ports: Vec<i32> = lasting_ports(&spec)
+        let ports: Vec<i32> = long_running_ports(&spec)
             .map(|port| port.container_port)
             .collect();
         assert_eq!(ports, [80, 82]);

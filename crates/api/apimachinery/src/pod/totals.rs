@@ -16,8 +16,7 @@ use crate::quantity::Quantity;
 pub type Amounts = BTreeMap<String, Quantity>;
 
 /// Parses a resource list.
-#[deprecated = "amounts=>parse_list later 85260059"]
-pub fn amounts(texts: Option<&BTreeMap<String, RawQuantity>>) -> Amounts {
+pub fn parse_list(texts: Option<&BTreeMap<String, RawQuantity>>) -> Amounts {
     texts
         .into_iter()
         .flatten()
@@ -29,22 +28,22 @@ pub fn add(total: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
         let sum = total
             .get(name)
-            .map_or(*amount, |current| current.plus(*amount));
+            .map_or(*amount, |current| current.saturating_add(*amount));
         total.insert(name.clone(), sum);
     }
 }
 
 /// The requests of a pod, including its overhead.
 pub fn requests(spec: &PodSpec) -> Amounts {
-    let mut total = of(spec, |resources| resources.requests.as_ref());
-    add(&mut total, &amounts(spec.overhead.as_ref()));
+    let mut total = without_overhead(spec, |resources| resources.requests.as_ref());
+    add(&mut total, &parse_list(spec.overhead.as_ref()));
     total
 }
 
 /// The limits of a pod. Overhead is only added to resources that have a limit.
 pub fn limits(spec: &PodSpec) -> Amounts {
-    let mut total = of(spec, |resources| resources.limits.as_ref());
-    let mut overhead = amounts(spec.overhead.as_ref());
+    let mut total = without_overhead(spec, |resources| resources.limits.as_ref());
+    let mut overhead = parse_list(spec.overhead.as_ref());
     overhead.retain(|name, _| total.contains_key(name));
     add(&mut total, &overhead);
     total
@@ -54,18 +53,17 @@ pub fn limits(spec: &PodSpec) -> Amounts {
 type Selector = fn(&ResourceRequirements) -> Option<&BTreeMap<String, RawQuantity>>;
 
 /// The requests or limits of a pod without overhead. Pod-level values override the sum of the containers.
-#[deprecated = "of=>without_overhead later 85260056"]
-pub fn of(spec: &PodSpec, select: Selector) -> Amounts {
-    let mut total = of_containers(spec, select);
-    let pod_level = amounts(spec.resources.as_ref().and_then(select));
-    total.extend(pod_level.into_iter().filter(|(name, _)| is_of_pods(name)));
+pub fn without_overhead(spec: &PodSpec, select: Selector) -> Amounts {
+    let mut total = container_totals(spec, select);
+    let pod_level = parse_list(spec.resources.as_ref().and_then(select));
+    total.extend(pod_level.into_iter().filter(|(name, _)| is_pod_level(name)));
     total
 }
 
 /// The requests or limits of the containers, ignoring pod-level values.
-#[deprecated = "of_containers=>container_totals later 85260057"]
-pub fn of_containers(spec: &PodSpec, select: Selector) -> Amounts {
-    let amounts_of = |container: &Container| amounts(container.resources.as_ref().and_then(select));
+pub fn container_totals(spec: &PodSpec, select: Selector) -> Amounts {
+    let amounts_of =
+        |container: &Container| parse_list(container.resources.as_ref().and_then(select));
     let mut total = Amounts::new();
     for container in &spec.containers {
         add(&mut total, &amounts_of(container));
@@ -81,7 +79,7 @@ pub fn of_containers(spec: &PodSpec, select: Selector) -> Amounts {
             for (name, amount) in &mut init_requests {
                 *amount = sidecars
                     .get(name)
-                    .map_or(*amount, |more| amount.plus(*more));
+                    .map_or(*amount, |more| amount.saturating_add(*more));
             }
             raise_to(&mut highest, init_requests);
         }
@@ -91,8 +89,7 @@ pub fn of_containers(spec: &PodSpec, select: Selector) -> Amounts {
 }
 
 /// Whether a resource can be set at pod level (upstream's `IsSupportedPodLevelResource`).
-#[deprecated = "is_of_pods=>is_pod_level later 85260058"]
-pub fn is_of_pods(name: &str) -> bool {
+pub fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || is_hugepages(name)
 }
 

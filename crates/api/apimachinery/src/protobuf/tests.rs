@@ -135,14 +135,14 @@ fn table_is_sorted_and_has_the_meta_types() {
         "GetOptions",
         "ListOptions",
     ] {
-        assert!(knows("meta.k8s.io/v1", name) && !table::meta(name).fields().is_empty());
+        assert!(supports("meta.k8s.io/v1", name) && !table::meta(name).fields().is_empty());
     }
     for name in ["PatchOptions", "Status", "UpdateOptions"] {
         assert!(!table::meta(name).fields().is_empty());
     }
     assert_eq!(table::json_schema_props().name, "JSONSchemaProps");
-    assert!(knows("v1", "Status") && knows("apps/v1", "DeleteOptions"));
-    assert!(!knows("stable.example.com/v1", "CronTab"));
+    assert!(supports("v1", "Status") && supports("apps/v1", "DeleteOptions"));
+    assert!(!supports("stable.example.com/v1", "CronTab"));
 }
 
 #[test]
@@ -216,8 +216,8 @@ fn find(fields: &'static [Field], name: &str) -> Option<&'static Field> {
 fn types_match(schema: &Schema, content: &Content) -> bool {
     match (schema, content) {
         (Schema::Object(object), Content::Message(message)) => &*object.name == message.name,
-        (Schema::Later(_), content) => types_match(schema.known(), content),
-        (Schema::Either(_), content) => matches!(
+        (Schema::Recursive(_), content) => types_match(schema.resolved(), content),
+        (Schema::RecursiveOrAny(_), content) => matches!(
             content,
             Content::SchemaOrBool | Content::SchemaOrArray | Content::SchemaOrStrings
         ),
@@ -432,8 +432,8 @@ fn malformed_input_gives_go_errors() {
         (b"\x02\0", "proto: illegal tag 0 (wire type 2)"),
     ] {
         let error = pod_with(raw);
-        assert_eq!(error.why, why, "{raw:?}");
-        assert_eq!(error.told, Some(("v1".into(), "Pod".into())));
+        assert_eq!(error.message, why, "{raw:?}");
+        assert_eq!(error.type_meta, Some(("v1".into(), "Pod".into())));
     }
     for (bytes, why) in [
         (&b""[..], "empty data"),
@@ -445,15 +445,15 @@ fn malformed_input_gives_go_errors() {
         (b"k8s\0\x0a\x09", "unexpected EOF"),
     ] {
         let error = decode(bytes, pod()).unwrap_err();
-        assert_eq!((error.told, &*error.why), (None, why));
+        assert_eq!((error.type_meta, &*error.message), (None, why));
     }
     let error = decode(&enveloped("Cow", b""), pod()).unwrap_err();
     assert_eq!(
-        error.why,
+        error.message,
         "no kind \"Cow\" is registered for version \"v1\""
     );
     let error = encode(&json!({"apiVersion": "x.io/v1", "kind": "Cow"})).unwrap_err();
-    assert!(error.why.contains("object Cow"), "{error}");
+    assert!(error.message.contains("object Cow"), "{error}");
 }
 
 #[test]
@@ -471,7 +471,7 @@ fn depth_and_number_of_values_are_bounded() {
     bytes.bytes(RAW, &raw);
     let kind = ("apiextensions.k8s.io/v1", "CustomResourceDefinition");
     assert_eq!(
-        decode(&bytes, kind).unwrap_err().why,
+        decode(&bytes, kind).unwrap_err().message,
         "nested deeper than 100"
     );
 
@@ -488,7 +488,7 @@ fn depth_and_number_of_values_are_bounded() {
         out.delimited(2, |out| out.bytes(1, deep.as_bytes()))
     });
     assert_eq!(
-        decode(&bytes, revision).unwrap_err().why,
+        decode(&bytes, revision).unwrap_err().message,
         "nested deeper than 100"
     );
 
@@ -497,7 +497,7 @@ fn depth_and_number_of_values_are_bounded() {
         out.delimited(14, |out| out.bytes(4, &vec![1; 2 << 20]))
     });
     let error = decode(&enveloped("Pod", &raw), pod()).unwrap_err();
-    assert_eq!(error.why, "more than 1572864 values");
+    assert_eq!(error.message, "more than 1572864 values");
 }
 
 #[test]
@@ -533,7 +533,7 @@ fn damaged_bytes_never_panic() {
 #[test]
 fn watch_events_wrap_enveloped_objects() {
     let object = encode(&json!({"apiVersion": "v1", "kind": "Pod"})).unwrap();
-    let event = event("ADDED", &object);
+    let event = watch_event("ADDED", &object);
     let mut reader = Reader::new(&event);
     assert_eq!(reader.next().unwrap(), Some((1, Raw::Bytes(b"ADDED"))));
     let Some((2, Raw::Bytes(extension))) = reader.next().unwrap() else {

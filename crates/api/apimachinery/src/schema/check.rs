@@ -78,8 +78,10 @@ impl<'a> Walk<'a> {
             | (Schema::String, Value::String(_))
             | (Schema::Bool, Value::Bool(_))
             | (Schema::Double, Value::Number(_)) => Ok(()),
-            (Schema::Either(_), value) if !value.is_object() => Ok(()),
-            (Schema::Later(_) | Schema::Either(_), value) => self.value(schema.known(), value),
+            (Schema::RecursiveOrAny(_), value) if !value.is_object() => Ok(()),
+            (Schema::Recursive(_) | Schema::RecursiveOrAny(_), value) => {
+                self.value(schema.resolved(), value)
+            }
             (Schema::Object(object), Value::Object(fields)) => self.object(object, fields),
             (Schema::Map(item), Value::Object(entries)) => self.map(item, entries),
             (Schema::List(list), Value::Array(items)) => self.list(&list.item, items),
@@ -267,7 +269,7 @@ fn go_type(schema: &Schema) -> String {
         Schema::Time => "v1.Time".into(),
         Schema::MicroTime => "v1.MicroTime".into(),
         Schema::Any | Schema::Deduced => "interface {}".into(),
-        Schema::Later(later) | Schema::Either(later) => go_type(later.get()),
+        Schema::Recursive(later) | Schema::RecursiveOrAny(later) => go_type(later.get()),
     }
 }
 
@@ -285,7 +287,7 @@ fn is_zero(value: &Value) -> bool {
 /// Go's zero value, which replaces a null in a list or map, and an unset time.
 fn zero(schema: &Schema) -> Value {
     match schema {
-        Schema::Object(_) | Schema::Map(_) | Schema::Later(_) => Value::Object(Map::new()),
+        Schema::Object(_) | Schema::Map(_) | Schema::Recursive(_) => Value::Object(Map::new()),
         Schema::List(_) => Value::Array(Vec::new()),
         Schema::String | Schema::Bytes => "".into(),
         Schema::Bool => false.into(),
@@ -293,7 +295,7 @@ fn zero(schema: &Schema) -> Value {
         Schema::Quantity => "0".into(),
         Schema::Time => UNSET.into(),
         Schema::MicroTime => UNSET_MICRO.into(),
-        Schema::Any | Schema::Deduced | Schema::Either(_) => Value::Null,
+        Schema::Any | Schema::Deduced | Schema::RecursiveOrAny(_) => Value::Null,
     }
 }
 

@@ -9,7 +9,7 @@ use schemars::generate::{SchemaGenerator, SchemaSettings};
 use serde_json::{Map, Value};
 
 use super::rules::{ListRule, Rule, is_atomic, is_by_value, key_default, rule};
-use super::{Field, Key, Later, List, ListKind, Object, Schema};
+use super::{Field, Key, List, ListKind, Object, Recursive, Schema};
 use crate::protobuf;
 
 /// Generates the root of a schema, and adds the definitions that it refers to.
@@ -52,7 +52,7 @@ struct Compiler<'a> {
     definitions: &'a Map<String, Value>,
     objects: &'a mut Objects,
     /// Definitions that are being compiled: they may contain themselves.
-    in_progress: BTreeMap<String, Later>,
+    in_progress: BTreeMap<String, Recursive>,
 }
 
 impl Compiler<'_> {
@@ -109,12 +109,13 @@ impl Compiler<'_> {
                 let base = definition
                     .trim_end_matches("OrArray")
                     .trim_end_matches("OrBool");
-                return (self.in_progress.get(base).cloned()).map_or(Schema::Any, Schema::Either);
+                return (self.in_progress.get(base).cloned())
+                    .map_or(Schema::Any, Schema::RecursiveOrAny);
             }
             _ => {}
         }
         if let Some(recursive) = self.in_progress.get(definition) {
-            return Schema::Later(recursive.clone());
+            return Schema::Recursive(recursive.clone());
         }
         if let Some(object) = self.objects.get(definition) {
             return Schema::Object(Arc::clone(object));
@@ -125,7 +126,7 @@ impl Compiler<'_> {
         let Some(properties) = schema.get("properties").and_then(Value::as_object) else {
             return self.schema_or_empty(schema, definition, name);
         };
-        let recursive = Later::default();
+        let recursive = Recursive::default();
         self.in_progress
             .insert(definition.to_owned(), recursive.clone());
         let required = schema.get("required").and_then(Value::as_array);
@@ -180,7 +181,7 @@ impl Compiler<'_> {
             definition: definition.into(),
             fields,
             atomic: is_atomic(definition),
-            rest: None,
+            additional: None,
             times,
         });
         self.objects
@@ -237,18 +238,18 @@ mod tests {
     #[test]
     fn lists_have_upstream_merge_rules() {
         let schema = crate::schema::for_test(by_resource("deployments.apps").unwrap());
-        let at = |path: &[&str]| schema.at(path).unwrap().list().unwrap();
+        let at = |path: &[&str]| schema.at_path(path).unwrap().list().unwrap();
         let containers = at(&["spec", "template", "spec", "containers"]);
         assert_eq!(containers.kind, list_kind(ListRule::Map(&["name"])));
         assert_eq!(containers.merge, Some(Merge::Key("name")));
         let command = at(&["spec", "template", "spec", "containers", "[]", "command"]);
         assert_eq!((&command.kind, command.merge), (&ListKind::Atomic, None));
         assert_eq!(at(&["metadata", "finalizers"]).kind, ListKind::Set);
-        let Some(Schema::Object(spec)) = schema.at(&["spec"]) else {
+        let Some(Schema::Object(spec)) = schema.at_path(&["spec"]) else {
             panic!()
         };
         assert!(spec.fields["strategy"].retain_keys);
-        let Some(Schema::Object(selector)) = schema.at(&["spec", "selector"]) else {
+        let Some(Schema::Object(selector)) = schema.at_path(&["spec", "selector"]) else {
             panic!()
         };
         assert!(selector.atomic);

@@ -7,8 +7,7 @@ use std::collections::BTreeMap;
 pub struct SizeBounds {
     /// Bytes of a string, elements of a list, or entries of a map; 0 for values without a size.
     pub max: u64,
-    #[deprecated = "below=>children later 85260112"]
-    pub below: ChildBounds,
+    pub children: ChildBounds,
 }
 
 /// The size bounds of the values inside a value.
@@ -25,14 +24,14 @@ pub enum ChildBounds {
 
 impl SizeBounds {
     pub(super) fn child(&self) -> Option<&Self> {
-        match &self.below {
+        match &self.children {
             ChildBounds::Items(inner) | ChildBounds::Values(inner) => Some(inner),
             _ => None,
         }
     }
 
     pub(super) fn field(&self, name: &str) -> Option<&Self> {
-        match &self.below {
+        match &self.children {
             ChildBounds::Fields(fields) => fields.get(name),
             _ => None,
         }

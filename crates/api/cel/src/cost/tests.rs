@@ -8,14 +8,14 @@ const REQUEST_BYTES: u64 = 3 * 1024 * 1024;
 fn string_bounds(max: u64) -> SizeBounds {
     SizeBounds {
         max,
-        below: ChildBounds::Nothing,
+        children: ChildBounds::Nothing,
     }
 }
 
 fn list_bounds(max: u64, item: SizeBounds) -> SizeBounds {
     SizeBounds {
         max,
-        below: ChildBounds::Items(Box::new(item)),
+        children: ChildBounds::Items(Box::new(item)),
     }
 }
 
@@ -25,19 +25,19 @@ fn object(fields: Vec<(&str, SizeBounds)>) -> SizeBounds {
         .map(|(name, bounds)| (name.to_owned(), bounds));
     SizeBounds {
         max: 0,
-        below: ChildBounds::Fields(fields.collect()),
+        children: ChildBounds::Fields(fields.collect()),
     }
 }
 
 fn cost(ty: Type, extent: &SizeBounds, source: &str) -> u64 {
-    let environment = Environment::new().with("self", ty).with_bind();
+    let environment = Environment::new().with_variable("self", ty).with_bind();
     let program = Program::compile(source, &environment);
     program.expect(source).max_cost(&[("self", extent)])
 }
 
 #[test]
 fn loop_cost_scales_with_iterations() {
-    let numbers = Type::list_of(Type::Int, ListSemantics::Atomic);
+    let numbers = Type::list_with_semantics(Type::Int, ListSemantics::Atomic);
     let extent = list_bounds(10, SizeBounds::default());
     let cost_of = |source: &str| cost(numbers.clone(), &extent, source);
     // `self`: 1; each iteration: 3 plus the body; the result: 1.

@@ -61,14 +61,14 @@ pub(super) fn table() -> Vec<Overload> {
             decision_field(args, |decision| Value::Bool(decision.is_allowed))
         }),
         member("reason", "decision", "string", |args, _| {
-            decision_field(args, |decision| Value::text(decision.reason.clone()))
+            decision_field(args, |decision| Value::string(decision.reason.clone()))
         }),
         member("errored", "decision", "bool", |args, _| {
             decision_field(args, |decision| Value::Bool(decision.error.is_some()))
         }),
         member("error", "decision", "string", |args, _| {
             decision_field(args, |decision| {
-                Value::text(decision.error.clone().unwrap_or_default())
+                Value::string(decision.error.clone().unwrap_or_default())
             })
         }),
     ]

@@ -151,7 +151,7 @@ pub(super) fn format_double(value: f64) -> String {
 }
 
 fn to_string<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
-    Ok(Value::text(match args {
+    Ok(Value::string(match args {
         [text @ Value::String(_)] => return Ok(text.clone()),
         [Value::Int(value)] => value.to_string(),
         [Value::Uint(value)] => value.to_string(),

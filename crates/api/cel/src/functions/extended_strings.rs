@@ -52,7 +52,7 @@ fn map_string<'a>(
     match args {
         [Value::String(text)] => {
             charge_read(context, text)?;
-            Ok(Value::text(transform(text)))
+            Ok(Value::string(transform(text)))
         }
         _ => no_such_overload(),
     }
@@ -88,8 +88,8 @@ fn char_at<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<
         return out_of_range(*index);
     };
     match text.chars().nth(i) {
-        Some(c) => Ok(Value::text(c.to_string())),
-        None if i == text.chars().count() => Ok(Value::text("")),
+        Some(c) => Ok(Value::string(c.to_string())),
+        None if i == text.chars().count() => Ok(Value::string("")),
         None => out_of_range(*index),
     }
 }
@@ -168,7 +168,7 @@ fn join<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a>
         }
         joined.push_str(&part);
     }
-    Ok(Value::text(joined))
+    Ok(Value::string(joined))
 }
 
 fn replace<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
@@ -192,7 +192,7 @@ fn replace<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<
     // Charge for the result before allocating it.
     let grown = (n_found.min(n) as u64).saturating_mul(new.len() as u64);
     context.budget.charge_tenths(grown)?;
-    Ok(Value::text(text.replacen(old.as_str(), new, n)))
+    Ok(Value::string(text.replacen(old.as_str(), new, n)))
 }
 
 fn split<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
@@ -220,7 +220,7 @@ fn split<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a
         }
         (n, separator) => text.splitn(n, separator).collect(),
     };
-    let parts = parts.into_iter().map(|part| Value::text(part.to_owned()));
+    let parts = parts.into_iter().map(|part| Value::string(part.to_owned()));
     Ok(Value::list(parts.collect()))
 }
 
@@ -248,5 +248,5 @@ fn substring<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResul
         .skip(start as usize)
         .take((end - start) as usize)
         .collect();
-    Ok(Value::text(part))
+    Ok(Value::string(part))
 }

@@ -39,7 +39,7 @@ pub(super) fn format<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> E
         rest = after;
     }
     text.push_str(rest);
-    Ok(Value::text(text))
+    Ok(Value::string(text))
 }
 
 fn clause(rest: &str) -> Result<(Option<usize>, char, &str), EvalError> {

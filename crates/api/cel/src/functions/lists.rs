@@ -62,7 +62,7 @@ fn is_sorted<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResul
     for value in list.iter() {
         if let Some(previous) = &previous {
             let order = previous
-                .order(&value)
+                .compare(&value)
                 .ok_or_else(EvalError::no_such_overload)?;
             if order == Ordering::Greater {
                 return Ok(Value::Bool(false));
@@ -84,7 +84,12 @@ fn extreme<'a>(
     for value in list.iter() {
         let is_better = match &best {
             None => true,
-            Some(best) => value.order(best).ok_or_else(EvalError::no_such_overload)? == target,
+            Some(best) => {
+                value
+                    .compare(best)
+                    .ok_or_else(EvalError::no_such_overload)?
+                    == target
+            }
         };
         if is_better {
             best = Some(value);

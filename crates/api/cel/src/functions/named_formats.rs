@@ -65,7 +65,7 @@ fn validate<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult
     if messages.is_empty() {
         return Ok(Value::Optional(None));
     }
-    let messages = messages.into_iter().map(Value::text);
+    let messages = messages.into_iter().map(Value::string);
     Ok(Value::some(Value::list(messages.collect())))
 }
 

@@ -91,12 +91,12 @@ fn compare<'a>(
     };
     context.budget.charge_tenths(a.weight().min(b.weight()))?;
     // Every comparison with NaN is false.
-    Ok(Value::Bool(a.order(b).is_some_and(predicate)))
+    Ok(Value::Bool(a.compare(b).is_some_and(predicate)))
 }
 
 fn is_in<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     match args {
-        [value, Value::List(list)] => Ok(Value::Bool(list.has(value, context.budget)?)),
+        [value, Value::List(list)] => Ok(Value::Bool(list.contains(value, context.budget)?)),
         [key, Value::Map(map)] => Ok(Value::Bool(map.get(key, context.budget)?.is_some())),
         _ => no_such_overload(),
     }
@@ -134,7 +134,7 @@ pub(super) fn add<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> Eval
         (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a + b)),
         (Value::String(a), Value::String(b)) => {
             context.budget.charge_tenths((a.len() + b.len()) as u64)?;
-            Ok(Value::text(format!("{}{}", a.as_str(), b.as_str())))
+            Ok(Value::string(format!("{}{}", a.as_str(), b.as_str())))
         }
         (Value::Bytes(a), Value::Bytes(b)) => {
             context.budget.charge_tenths((a.len() + b.len()) as u64)?;
@@ -162,7 +162,7 @@ fn join_lists<'a>(a: &List<'a>, b: &List<'a>, context: &mut CallContext<'_>) -> 
         None | Some(ListSemantics::Atomic) => joined.extend(b.iter()),
         Some(ListSemantics::Set) => {
             for value in b.iter() {
-                if !a.has(&value, context.budget)? {
+                if !a.contains(&value, context.budget)? {
                     joined.push(value);
                 }
             }
@@ -196,7 +196,7 @@ fn same_keys(
         return Ok(false);
     };
     for key in keys {
-        let key = Value::text(key.as_str());
+        let key = Value::string(key.as_str());
         let (a, b) = (a.get(&key, context.budget)?, b.get(&key, context.budget)?);
         let same = match (a, b) {
             (Some(a), Some(b)) => a.equals(&b, context.budget)?,

@@ -40,7 +40,7 @@ pub(super) fn table() -> Vec<Overload> {
             "quantity",
             "double",
             |args, _| match args {
-                [Value::Quantity(value)] => Ok(Value::Double(value.approximate())),
+                [Value::Quantity(value)] => Ok(Value::Double(value.to_f64())),
                 _ => no_such_overload(),
             },
         ),
@@ -58,10 +58,10 @@ pub(super) fn table() -> Vec<Overload> {
     for ty in ["quantity", "int"] {
         let pair = format!("quantity, {ty}");
         table.push(member("add", &pair, "quantity", |args, _| {
-            combine(args, Quantity::plus)
+            combine(args, Quantity::saturating_add)
         }));
         table.push(member("sub", &pair, "quantity", |args, _| {
-            combine(args, Quantity::minus)
+            combine(args, Quantity::saturating_sub)
         }));
     }
     table
@@ -88,7 +88,7 @@ fn combine<'a>(
         [Value::Quantity(a), Value::Quantity(b)] => Ok(Value::Quantity(operation(*a, *b))),
         [Value::Quantity(a), Value::Int(b)] => Ok(Value::Quantity(operation(
             *a,
-            Quantity::units(*b, Format::DecimalSi),
+            Quantity::from_units(*b, Format::DecimalSi),
         ))),
         _ => no_such_overload(),
     }

@@ -62,7 +62,7 @@ fn find<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a>
         let found = pattern.find(text);
         found.map_or_else(String::new, |found| found.as_str().to_owned())
     })?;
-    Ok(Value::text(found))
+    Ok(Value::string(found))
 }
 
 fn find_all<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
@@ -81,7 +81,7 @@ fn find_all<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult
         pattern
             .find_iter(text)
             .take(limit)
-            .map(|found| Value::text(found.as_str().to_owned()))
+            .map(|found| Value::string(found.as_str().to_owned()))
             .collect()
     })?;
     Ok(Value::list(found))

@@ -35,7 +35,7 @@ pub(super) fn table() -> Vec<Overload> {
                     return no_such_overload();
                 };
                 for value in b.iter() {
-                    if a.has(&value, context.budget)? {
+                    if a.contains(&value, context.budget)? {
                         return Ok(Value::Bool(true));
                     }
                 }
@@ -58,7 +58,7 @@ fn contains_all(
     context: &mut CallContext<'_>,
 ) -> Result<bool, EvalError> {
     for value in b.iter() {
-        if !a.has(&value, context.budget)? {
+        if !a.contains(&value, context.budget)? {
             return Ok(false);
         }
     }

@@ -90,7 +90,7 @@ fn part<'a>(
     match args {
         [Value::Url(url)] => {
             charge_read(context, url.as_str())?;
-            Ok(Value::text(get(url)))
+            Ok(Value::string(get(url)))
         }
         _ => no_such_overload(),
     }
@@ -104,10 +104,10 @@ fn query<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a
     let mut found: BTreeMap<String, Vec<Value<'a>>> = BTreeMap::new();
     for (key, value) in url.query_pairs() {
         let values = found.entry(key.into_owned()).or_default();
-        values.push(Value::text(value.into_owned()));
+        values.push(Value::string(value.into_owned()));
     }
     let entries = found
         .into_iter()
-        .map(|(key, values)| (Value::text(key), Value::list(values)));
+        .map(|(key, values)| (Value::string(key), Value::list(values)));
     Ok(Value::map(entries.collect()))
 }

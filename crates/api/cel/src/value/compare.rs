@@ -38,7 +38,7 @@ impl Value<'_> {
             (Value::Url(a), Value::Url(b)) => a == b,
             (Value::Ip(a), Value::Ip(b)) => a == b,
             (Value::Cidr(a), Value::Cidr(b)) => a == b,
-            (Value::Quantity(a), Value::Quantity(b)) => a.minus(*b).sign() == 0,
+            (Value::Quantity(a), Value::Quantity(b)) => a.saturating_sub(*b).sign() == 0,
             (Value::Semver(a), Value::Semver(b)) => a == b,
             (Value::Format(a), Value::Format(b)) => a.name == b.name,
             (a, b) => a.compare_numbers(b) == Some(Ordering::Equal),
@@ -46,8 +46,7 @@ impl Value<'_> {
     }
 
     /// Compares two values. Returns `None` if they are not comparable.
-    #[deprecated = "order=>compare later 85260122"]
-    pub fn order(&self, other: &Value<'_>) -> Option<Ordering> {
+    pub fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
         match (self, other) {
             (Value::Bool(a), Value::Bool(b)) => Some(a.cmp(b)),
             (Value::String(a), Value::String(b)) => Some(a.as_str().cmp(b.as_str())),
@@ -107,7 +106,7 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, budget: &mut Budget) -> Equal {
         }
         Some(ListSemantics::Set | ListSemantics::Map(_)) => {
             for a in a.iter() {
-                if !b.has(&a, budget)? {
+                if !b.contains(&a, budget)? {
                     return Ok(false);
                 }
             }
@@ -117,8 +116,7 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, budget: &mut Budget) -> Equal {
 }
 
 impl List<'_> {
-    #[deprecated = "has=>contains later 85260121"]
-    pub fn has(&self, value: &Value<'_>, budget: &mut Budget) -> Equal {
+    pub fn contains(&self, value: &Value<'_>, budget: &mut Budget) -> Equal {
         for element in self.iter() {
             if element.equals(value, budget)? {
                 return Ok(true);

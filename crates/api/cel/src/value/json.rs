@@ -11,14 +11,12 @@ static DYN: Type = Type::Dyn;
 
 impl<'a> Value<'a> {
     /// Borrows JSON that has no schema.
-    #[deprecated = "json=>from_json later 85260117"]
-    pub fn json(json: &'a Json) -> Self {
-        Self::of(json, &DYN)
+    pub fn from_json(json: &'a Json) -> Self {
+        Self::from_typed_json(json, &DYN)
     }
 
     /// Borrows JSON as a value of the type that its schema declares. JSON that does not match the type keeps its own.
-    #[deprecated = "of=>from_typed_json later 85260118"]
-    pub fn of(json: &'a Json, ty: &'a Type) -> Self {
+    pub fn from_typed_json(json: &'a Json, ty: &'a Type) -> Self {
         match (json, ty) {
             (Json::Null, _) => Self::Null,
             (Json::Bool(value), _) => Self::Bool(*value),
@@ -38,7 +36,7 @@ impl<'a> Value<'a> {
         field: &'a Field,
     ) -> Option<Self> {
         let value = object.get(&field.json)?;
-        Some(Self::of(value, &field.value))
+        Some(Self::from_typed_json(value, &field.value))
     }
 
     /// Converts to JSON. Returns `None` for values that JSON cannot represent.
@@ -82,16 +80,16 @@ fn from_string<'a>(text: &'a str, ty: &Type) -> Value<'a> {
         Type::Timestamp => {
             let parsed = DateTime::parse_from_rfc3339(text);
             parsed.map_or_else(
-                |_| Value::text(text),
+                |_| Value::string(text),
                 |time| Value::Timestamp(time.with_timezone(&Utc)),
             )
         }
-        Type::Duration => parse_duration(text).map_or_else(|| Value::text(text), Value::Duration),
+        Type::Duration => parse_duration(text).map_or_else(|| Value::string(text), Value::Duration),
         Type::Bytes => {
             use base64::Engine as _;
             let decoded = base64::engine::general_purpose::STANDARD.decode(text);
-            decoded.map_or_else(|_| Value::text(text), |bytes| Value::Bytes(bytes.into()))
+            decoded.map_or_else(|_| Value::string(text), |bytes| Value::Bytes(bytes.into()))
         }
-        _ => Value::text(text),
+        _ => Value::string(text),
     }
 }

@@ -1,7 +1,7 @@
 //! MutatingWebhookConfiguration. Defaults and validation are in `common`, shared with ValidatingWebhookConfiguration.
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
-use kontiki_apimachinery::json::or_pointer;
+use kontiki_apimachinery::json::default_if_null;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -13,20 +13,20 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["api-extensions"],
     namespaced: false,
     columns: COLUMNS,
-    counts_generation: true,
+    has_generation: true,
     unconditional_update: false,
     hooks: Hooks {
         default: |configuration| {
             for webhook in defaults::webhooks_mut(configuration) {
                 defaults::default_webhook(webhook);
-                or_pointer(webhook, "reinvocationPolicy", "Never");
+                default_if_null(webhook, "reinvocationPolicy", "Never");
             }
         },
         validate: webhooks::validate,
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<MutatingWebhookConfiguration>()
+    ..BuiltIn::new::<MutatingWebhookConfiguration>()
 });
 
 /// Shared with ValidatingWebhookConfiguration, as is `row`.

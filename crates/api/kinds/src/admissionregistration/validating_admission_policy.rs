@@ -5,7 +5,7 @@ mod type_check;
 mod validate;
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
-use kontiki_apimachinery::json::{ensure, into_object, or_pointer, text};
+use kontiki_apimachinery::json::{default_if_null, ensure_object, object_mut, text};
 use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
@@ -19,7 +19,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["api-extensions"],
     namespaced: false,
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column::integer(
@@ -32,12 +32,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     unconditional_update: false,
     hooks: Hooks {
         default: |policy| {
-            let spec = ensure(into_object(policy), "spec");
-            or_pointer(spec, "failurePolicy", "Fail");
+            let spec = ensure_object(object_mut(policy), "spec");
+            default_if_null(spec, "failurePolicy", "Fail");
             defaults::default_match_resources(spec, "matchConstraints");
         },
         validate: validate::validate,
@@ -45,7 +45,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ValidatingAdmissionPolicy>()
+    ..BuiltIn::new::<ValidatingAdmissionPolicy>()
 });
 
 fn row(policy: &Value, _: u64) -> Vec<Value> {

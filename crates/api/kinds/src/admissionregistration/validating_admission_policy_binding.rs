@@ -6,8 +6,8 @@ use k8s_openapi::api::admissionregistration::v1::{
     ParamRef, ValidatingAdmissionPolicyBinding, ValidatingAdmissionPolicyBindingSpec,
 };
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, decode, into_object, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{child_mut, decode, object_mut, text};
 use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
@@ -33,11 +33,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     unconditional_update: false,
     hooks: Hooks {
         default: |binding| {
-            if let Some(spec) = child(into_object(binding), "spec") {
+            if let Some(spec) = child_mut(object_mut(binding), "spec") {
                 defaults::default_match_resources(spec, "matchResources");
             }
         },
@@ -45,7 +45,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ValidatingAdmissionPolicyBinding>()
+    ..BuiltIn::new::<ValidatingAdmissionPolicyBinding>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -55,7 +55,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    let (policy, policy_path) = (spec.policy_name.given(), SPEC.child("policyName"));
+    let (policy, policy_path) = (spec.policy_name.or_empty(), SPEC.child("policyName"));
     errors.check_required(policy_path, policy, names::dns1123_subdomain);
     if let Some(value) = &spec.param_ref {
         validate_param_ref(&mut errors, &SPEC.child("paramRef"), value);
@@ -64,13 +64,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(value) = matched.filter(|value| !value.is_null()) {
         resources::validate(&mut errors, &SPEC.child("matchResources"), value);
     }
-    validate_actions(&mut errors, spec.validation_actions.given());
+    validate_actions(&mut errors, spec.validation_actions.or_empty());
     errors.0
 }
 
 fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef) {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let name = param.name.given();
+    let name = param.name.or_empty();
     let (has_name, has_selector) = (!name.is_empty(), param.selector.is_some());
     errors.invalid_each(path.child("name"), name, names::path_segment(name, false));
     if has_name && has_selector {
@@ -85,14 +85,14 @@ fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef) {
     }
     let path = path.child("parameterNotFoundAction");
     let supported = &["Deny", "Allow"];
-    errors.one_of(path, param.parameter_not_found_action.given(), supported);
+    errors.one_of(path, param.parameter_not_found_action.or_empty(), supported);
 }
 
 fn validate_actions(errors: &mut Errors, actions: &[String]) {
     let path = SPEC.child("validationActions");
     let mut seen = BTreeSet::new();
     for (i, action) in actions.iter().enumerate() {
-        errors.one_of_if(path.index(i), Some(action), ACTIONS);
+        errors.one_of_if_set(path.index(i), Some(action), ACTIONS);
         if !seen.insert(action) {
             errors.duplicate(path.index(i), action.as_str());
         }
@@ -114,9 +114,9 @@ fn row(binding: &Value, _: u64) -> Vec<Value> {
     };
     let shown = param.map_or_else(
         || "<unset>".to_owned(),
-        |param| match (param.namespace.given(), param.name.given()) {
+        |param| match (param.namespace.or_empty(), param.name.or_empty()) {
             (_, "") => match param.selector {
-                Some(selector) => label_selector::cell(Some(&selector)),
+                Some(selector) => label_selector::format(Some(&selector)),
                 None => "<unset>".to_owned(),
             },
             // It is unknown here whether the parameter is namespaced.

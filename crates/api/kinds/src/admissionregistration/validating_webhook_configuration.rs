@@ -11,7 +11,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["api-extensions"],
     namespaced: false,
     columns: COLUMNS,
-    counts_generation: true,
+    has_generation: true,
     unconditional_update: false,
     hooks: Hooks {
         default: |configuration| {
@@ -21,7 +21,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ValidatingWebhookConfiguration>()
+    ..BuiltIn::new::<ValidatingWebhookConfiguration>()
 });
 
 #[cfg(test)]

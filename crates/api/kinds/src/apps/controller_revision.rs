@@ -27,7 +27,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ControllerRevision>()
+    ..BuiltIn::new::<ControllerRevision>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -35,7 +35,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let data = |object: &Value| object.get("data").cloned().unwrap_or_default();
     if old.is_some() {
         // Upstream also runs the create validation on an update.
-        errors.0.extend(meta::validate(new, true, names::subdomain));
+        errors
+            .0
+            .extend(meta::validate(new, true, names::name_is_dns_subdomain));
     }
     if data(new).is_null() {
         errors.required(Path::root("data"), "data is mandatory");
@@ -48,7 +50,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    let owners = Meta::of(object).owners();
+    let owners = Meta::new(object).owners();
     let controller = owners
         .iter()
         .find(|owner| owner["controller"] == true)

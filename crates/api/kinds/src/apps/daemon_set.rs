@@ -5,8 +5,10 @@ use k8s_openapi::api::apps::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer, same};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::json::{
+    default_if_empty, default_if_null, ensure_object, int, object_mut, semantic_eq,
+};
 use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -27,7 +29,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Status],
     columns: COLUMNS,
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default,
         prepare_create: |object| {
@@ -41,7 +43,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<DaemonSet>()
+    ..BuiltIn::new::<DaemonSet>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -71,27 +73,27 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn default(object: &mut Value) {
-    let spec = ensure(into_object(object), "spec");
-    let strategy = ensure(spec, "updateStrategy");
-    or(strategy, "type", "RollingUpdate");
+    let spec = ensure_object(object_mut(object), "spec");
+    let strategy = ensure_object(spec, "updateStrategy");
+    default_if_empty(strategy, "type", "RollingUpdate");
     if strategy["type"] == "RollingUpdate" {
-        let rolling = ensure(strategy, "rollingUpdate");
-        or_pointer(rolling, "maxUnavailable", 1);
-        or_pointer(rolling, "maxSurge", 0);
+        let rolling = ensure_object(strategy, "rollingUpdate");
+        default_if_null(rolling, "maxUnavailable", 1);
+        default_if_null(rolling, "maxSurge", 0);
     }
-    or_pointer(spec, "revisionHistoryLimit", 10);
+    default_if_null(spec, "revisionHistoryLimit", 10);
     defaults::workload_template(object);
 }
 
 fn template_generation(object: &Value) -> i64 {
-    let annotation = Meta::of(object).annotation(TEMPLATE_GENERATION);
+    let annotation = Meta::new(object).annotation(TEMPLATE_GENERATION);
     annotation
         .and_then(|text| text.parse().ok())
         .unwrap_or_default()
 }
 
 fn set_template_generation(object: &mut Value, generation: i64) {
-    let annotations = ensure(metadata_mut(object), "annotations");
+    let annotations = ensure_object(metadata_mut(object), "annotations");
     annotations.insert(
         TEMPLATE_GENERATION.to_owned(),
         generation.to_string().into(),
@@ -99,7 +101,7 @@ fn set_template_generation(object: &mut Value, generation: i64) {
 }
 
 fn prepare_update(new: &mut Value, old: &Value) {
-    let changed = !same(&new["spec"]["template"], &old["spec"]["template"]);
+    let changed = !semantic_eq(&new["spec"]["template"], &old["spec"]["template"]);
     set_template_generation(new, template_generation(old) + i64::from(changed));
 }
 
@@ -122,12 +124,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     pod_validation::template(&mut errors, &template_path, &spec.template);
     workload::validate_read_only_disks(&mut errors, &template_path, &spec.template);
     validate_always_running(&mut errors, &template_path, &spec.template, "DaemonSet");
-    errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
+    errors.nonnegative_if_set(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     let empty = DaemonSetUpdateStrategy::default();
     let strategy = spec.update_strategy.as_ref().unwrap_or(&empty);
     validate_update_strategy(&mut errors, &SPEC.child("updateStrategy"), strategy);
     let path = SPEC.child("revisionHistoryLimit");
-    errors.nonnegative_if(path, spec.revision_history_limit);
+    errors.nonnegative_if_set(path, spec.revision_history_limit);
     if let Some(old) = old {
         validate_immutable_in_spec(&mut errors, new, old, "selector");
     }
@@ -140,7 +142,7 @@ fn validate_update_strategy(
     strategy: &DaemonSetUpdateStrategy,
 ) {
     let rolling_path = path.child("rollingUpdate");
-    match (strategy.type_.given(), &strategy.rolling_update) {
+    match (strategy.type_.or_empty(), &strategy.rolling_update) {
         ("OnDelete", _) => {}
         ("RollingUpdate", None) => errors.required(rolling_path, ""),
         ("RollingUpdate", Some(rolling)) => validate_rolling_update(errors, &rolling_path, rolling),
@@ -200,7 +202,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         print::labels(nodes).into(),
         names,
         images,
-        label_selector::cell_at(object, "/spec/selector").into(),
+        label_selector::format_at(object, "/spec/selector").into(),
     ]
 }
 

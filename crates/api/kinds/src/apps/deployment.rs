@@ -3,8 +3,10 @@
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{ensure, int, into_object, or, or_pointer};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::json::{
+    default_if_empty, default_if_null, ensure_object, int, object_mut,
+};
 use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::{Meta, StatusMetadata, metadata_mut};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -19,9 +21,9 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     short_names: &["deploy"],
     categories: &["all"],
     subresources: &[Subresource::Scale, Subresource::Status],
-    status_metadata: StatusMetadata::SentBut(&["labels"]),
+    status_metadata: StatusMetadata::AllExcept(&["labels"]),
     columns: COLUMNS,
-    counts_generation: true,
+    has_generation: true,
     status_resets: &[&["spec"], &["metadata", "labels"]],
     hooks: Hooks {
         default,
@@ -32,7 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Deployment>()
+    ..BuiltIn::new::<Deployment>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -53,16 +55,16 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn default(object: &mut Value) {
-    let spec = ensure(into_object(object), "spec");
-    or_pointer(spec, "replicas", 1);
-    or_pointer(spec, "revisionHistoryLimit", 10);
-    or_pointer(spec, "progressDeadlineSeconds", 600);
-    let strategy = ensure(spec, "strategy");
-    or(strategy, "type", "RollingUpdate");
+    let spec = ensure_object(object_mut(object), "spec");
+    default_if_null(spec, "replicas", 1);
+    default_if_null(spec, "revisionHistoryLimit", 10);
+    default_if_null(spec, "progressDeadlineSeconds", 600);
+    let strategy = ensure_object(spec, "strategy");
+    default_if_empty(strategy, "type", "RollingUpdate");
     if strategy["type"] == "RollingUpdate" {
-        let rolling = ensure(strategy, "rollingUpdate");
-        or_pointer(rolling, "maxUnavailable", "25%");
-        or_pointer(rolling, "maxSurge", "25%");
+        let rolling = ensure_object(strategy, "rollingUpdate");
+        default_if_null(rolling, "maxUnavailable", "25%");
+        default_if_null(rolling, "maxSurge", "25%");
     }
     defaults::workload_template(object);
 }
@@ -70,7 +72,7 @@ fn default(object: &mut Value) {
 /// Bumps the generation when annotations change, because they hold rollout parameters.
 fn prepare_update(new: &mut Value, old: &Value) {
     let annotations = |object: &Value| {
-        let mut pairs: Vec<(String, String)> = Meta::of(object)
+        let mut pairs: Vec<(String, String)> = Meta::new(object)
             .annotations()
             .map(|(key, value)| (key.to_owned(), value.to_owned()))
             .collect();
@@ -78,7 +80,7 @@ fn prepare_update(new: &mut Value, old: &Value) {
         pairs
     };
     if annotations(new) != annotations(old) {
-        let generation = Meta::of(old).generation() + 1;
+        let generation = Meta::new(old).generation() + 1;
         metadata_mut(new).insert("generation".to_owned(), generation.into());
     }
 }
@@ -88,13 +90,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<DeploymentSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
+    errors.nonnegative_if_set(SPEC.child("replicas"), spec.replicas);
     let selector = workload::validate_selector(&mut errors, new);
     workload::validate_template(&mut errors, Some(&spec.template), selector.as_ref());
     validate_strategy(&mut errors, &SPEC.child("strategy"), &spec);
-    errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
+    errors.nonnegative_if_set(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     let path = SPEC.child("revisionHistoryLimit");
-    errors.nonnegative_if(path, spec.revision_history_limit);
+    errors.nonnegative_if_set(path, spec.revision_history_limit);
     if let Some(seconds) = spec.progress_deadline_seconds {
         let path = SPEC.child("progressDeadlineSeconds");
         errors.nonnegative(path, seconds);
@@ -113,7 +115,7 @@ fn validate_strategy(errors: &mut Errors, path: &Path<'_>, spec: &DeploymentSpec
         return;
     };
     let rolling_path = path.child("rollingUpdate");
-    match (strategy.type_.given(), &strategy.rolling_update) {
+    match (strategy.type_.or_empty(), &strategy.rolling_update) {
         ("Recreate", None) => {}
         ("Recreate", Some(_)) => {
             let detail = "may not be specified when strategy `type` is 'Recreate'";
@@ -172,7 +174,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
         count("/status/availableReplicas").into(),
         names,
         images,
-        label_selector::cell_at(object, "/spec/selector").into(),
+        label_selector::format_at(object, "/spec/selector").into(),
     ]
 }
 

@@ -3,7 +3,7 @@
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{ensure, into_object, or_pointer};
+use kontiki_apimachinery::json::{default_if_null, ensure_object, object_mut};
 use kontiki_apimachinery::label_selector;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind, Subresource};
 use serde_json::Value;
@@ -18,7 +18,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Scale, Subresource::Status],
     columns: workload::COLUMNS,
     selectable: &["status.replicas"],
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default,
         validate,
@@ -28,11 +28,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         fields: workload::fields,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ReplicaSet>()
+    ..BuiltIn::new::<ReplicaSet>()
 });
 
 fn default(object: &mut Value) {
-    or_pointer(ensure(into_object(object), "spec"), "replicas", 1);
+    default_if_null(ensure_object(object_mut(object), "spec"), "replicas", 1);
     defaults::workload_template(object);
 }
 
@@ -41,8 +41,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<ReplicaSetSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
-    errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
+    errors.nonnegative_if_set(SPEC.child("replicas"), spec.replicas);
+    errors.nonnegative_if_set(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     let selector = workload::validate_selector(&mut errors, new);
     workload::validate_template(&mut errors, spec.template.as_ref(), selector.as_ref());
     if let Some(old) = old {
@@ -56,7 +56,7 @@ fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    workload::row(object, label_selector::cell_at(object, "/spec/selector"))
+    workload::row(object, label_selector::format_at(object, "/spec/selector"))
 }
 
 #[cfg(test)]

@@ -4,9 +4,10 @@ use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
 use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, PodTemplateSpec, Volume};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::json::{
-    child, decode, each, ensure, int, into_object, or, or_pointer, same,
+    child_mut, decode, default_if_empty, default_if_null, ensure_object, int, items_mut,
+    object_mut, semantic_eq,
 };
 use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -25,8 +26,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Scale, Subresource::Status],
     columns: COLUMNS,
-    name_rule: names::label,
-    counts_generation: true,
+    name_rule: names::name_is_dns_label,
+    has_generation: true,
     hooks: Hooks {
         default,
         validate,
@@ -35,7 +36,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<StatefulSet>()
+    ..BuiltIn::new::<StatefulSet>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -58,27 +59,27 @@ const MUTABLE: &[&str] = &[
 ];
 
 fn default(object: &mut Value) {
-    let spec = ensure(into_object(object), "spec");
-    or(spec, "podManagementPolicy", "OrderedReady");
-    let strategy = ensure(spec, "updateStrategy");
+    let spec = ensure_object(object_mut(object), "spec");
+    default_if_empty(spec, "podManagementPolicy", "OrderedReady");
+    let strategy = ensure_object(spec, "updateStrategy");
     if strategy.get("type").is_none_or(|kind| kind == "") {
         strategy.insert("type".to_owned(), "RollingUpdate".into());
-        ensure(strategy, "rollingUpdate");
+        ensure_object(strategy, "rollingUpdate");
     }
     if strategy["type"] == "RollingUpdate"
-        && let Some(rolling) = child(strategy, "rollingUpdate")
+        && let Some(rolling) = child_mut(strategy, "rollingUpdate")
     {
-        or_pointer(rolling, "partition", 0);
-        or_pointer(rolling, "maxUnavailable", 1);
+        default_if_null(rolling, "partition", 0);
+        default_if_null(rolling, "maxUnavailable", 1);
     }
-    let retention = ensure(spec, "persistentVolumeClaimRetentionPolicy");
-    or(retention, "whenDeleted", "Retain");
-    or(retention, "whenScaled", "Retain");
-    or_pointer(spec, "replicas", 1);
-    or_pointer(spec, "revisionHistoryLimit", 10);
-    for template in each(spec, "volumeClaimTemplates") {
-        or(template, "apiVersion", "v1");
-        or(template, "kind", "PersistentVolumeClaim");
+    let retention = ensure_object(spec, "persistentVolumeClaimRetentionPolicy");
+    default_if_empty(retention, "whenDeleted", "Retain");
+    default_if_empty(retention, "whenScaled", "Retain");
+    default_if_null(spec, "replicas", 1);
+    default_if_null(spec, "revisionHistoryLimit", 10);
+    for template in items_mut(spec, "volumeClaimTemplates") {
+        default_if_empty(template, "apiVersion", "v1");
+        default_if_empty(template, "kind", "PersistentVolumeClaim");
         claim::set_defaults(template);
     }
     defaults::workload_template(object);
@@ -90,8 +91,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return errors.0;
     };
     let old_spec: Option<StatefulSetSpec> = old.and_then(|old| decode_old(old, "/spec"));
-    if old.is_none() && !spec.service_name.given().is_empty() {
-        let name = spec.service_name.given();
+    if old.is_none() && !spec.service_name.or_empty().is_empty() {
+        let name = spec.service_name.or_empty();
         errors.check(SPEC.child("serviceName"), name, names::dns1123_label);
     }
     validate_spec_without_template(&mut errors, &spec);
@@ -115,7 +116,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 /// Rejects invalid claim templates up front, because the client would not see the controller fail to create the claims.
 fn validate_claim_templates(errors: &mut Errors, spec: &StatefulSetSpec) {
     let list_path = SPEC.child("volumeClaimTemplates");
-    for (path, template) in list_path.items(spec.volume_claim_templates.given()) {
+    for (path, template) in list_path.items(spec.volume_claim_templates.or_empty()) {
         let spec = template.spec.clone().unwrap_or_default();
         claim::validate_spec(errors, &path.child("spec"), &spec);
     }
@@ -124,7 +125,7 @@ fn validate_claim_templates(errors: &mut Errors, spec: &StatefulSetSpec) {
 /// Validates the spec except for the contents of the pod template.
 fn validate_spec_without_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     let path = SPEC.child("podManagementPolicy");
-    match spec.pod_management_policy.given() {
+    match spec.pod_management_policy.or_empty() {
         "" => errors.required(path, ""),
         "OrderedReady" | "Parallel" => {}
         policy => errors.invalid(path, policy, "must be 'OrderedReady' or 'Parallel'"),
@@ -133,16 +134,16 @@ fn validate_spec_without_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     if let Some(policy) = &spec.persistent_volume_claim_retention_policy {
         let path = SPEC.child("persistentVolumeClaimRetentionPolicy");
         for (field, value) in [
-            ("whenDeleted", policy.when_deleted.given()),
-            ("whenScaled", policy.when_scaled.given()),
+            ("whenDeleted", policy.when_deleted.or_empty()),
+            ("whenScaled", policy.when_scaled.or_empty()),
         ] {
-            errors.one_of_if(path.child(field), Some(value), &["Delete", "Retain"]);
+            errors.one_of_if_set(path.child(field), Some(value), &["Delete", "Retain"]);
         }
     }
-    errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
-    errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
+    errors.nonnegative_if_set(SPEC.child("replicas"), spec.replicas);
+    errors.nonnegative_if_set(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     if let Some(ordinals) = &spec.ordinals {
-        errors.nonnegative_if(SPEC.child("ordinals.start"), ordinals.start);
+        errors.nonnegative_if_set(SPEC.child("ordinals.start"), ordinals.start);
     }
     label_selector::validate(errors, &SPEC.child("selector"), Some(&spec.selector));
     if label_selector::is_empty(&spec.selector) {
@@ -163,7 +164,7 @@ fn validate_update_strategy(errors: &mut Errors, spec: &StatefulSetSpec) {
     let rolling_path = path.child("rollingUpdate");
     let empty = Default::default();
     let strategy = spec.update_strategy.as_ref().unwrap_or(&empty);
-    match (strategy.type_.given(), &strategy.rolling_update) {
+    match (strategy.type_.or_empty(), &strategy.rolling_update) {
         ("", _) => errors.required(path, ""),
         ("OnDelete", None) | ("RollingUpdate", None) => {}
         ("OnDelete", Some(rolling)) => {
@@ -171,7 +172,7 @@ fn validate_update_strategy(errors: &mut Errors, spec: &StatefulSetSpec) {
             errors.invalid(rolling_path, to_value(rolling), detail);
         }
         ("RollingUpdate", Some(rolling)) => {
-            errors.nonnegative_if(rolling_path.child("partition"), rolling.partition);
+            errors.nonnegative_if_set(rolling_path.child("partition"), rolling.partition);
             if let Some(unavailable) = &rolling.max_unavailable {
                 let path = rolling_path.child("maxUnavailable");
                 validate_int_or_percent(errors, path, unavailable);
@@ -194,8 +195,8 @@ fn validate_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     let mut with_claims: PodTemplateSpec = spec.template.clone();
     if let Some(pod) = &mut with_claims.spec {
         let volumes = pod.volumes.get_or_insert_default();
-        for claim in spec.volume_claim_templates.given() {
-            let name = claim.metadata.name.given();
+        for claim in spec.volume_claim_templates.or_empty() {
+            let name = claim.metadata.name.or_empty();
             // A claim replaces a volume of the same name.
             volumes.retain(|volume| volume.name != name);
             volumes.push(Volume {
@@ -213,11 +214,11 @@ fn validate_immutable_fields(errors: &mut Errors, new: &Value, old: &Value) {
     let immutable_fields = |object: &Value| {
         let mut spec = object.get("spec").cloned().unwrap_or_default();
         for field in MUTABLE {
-            into_object(&mut spec).remove(*field);
+            object_mut(&mut spec).remove(*field);
         }
         spec
     };
-    if !same(&immutable_fields(new), &immutable_fields(old)) {
+    if !semantic_eq(&immutable_fields(new), &immutable_fields(old)) {
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
                       'template', 'updateStrategy', 'revisionHistoryLimit', \
                       'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -261,7 +262,7 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let Ok(spec) = decode::<StatefulSetSpec>(new.get("spec")) else {
         return message;
     };
-    for (i, template) in spec.volume_claim_templates.given().iter().enumerate() {
+    for (i, template) in spec.volume_claim_templates.or_empty().iter().enumerate() {
         let path = format!("spec.volumeClaimTemplates[{i}].spec");
         message.extend(warnings::fractional_storage(&path, template.spec.as_ref()));
     }

@@ -9,9 +9,9 @@ mod validate;
 use std::collections::HashMap;
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
-use kontiki_apimachinery::json::{Fields, ensure, into_object, list, text, unset};
+use kontiki_apimachinery::json::{Fields, ensure_object, is_unset, list, object_mut, text};
 use kontiki_apimachinery::{names, time};
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
@@ -66,14 +66,18 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         },
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<CertificateSigningRequest>()
+    ..BuiltIn::new::<CertificateSigningRequest>()
 });
 
 /// Records the authenticated requester on create, and sets condition timestamps on status and approval updates.
-fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
+fn admit(
+    new: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
     match (old, admission.subresource) {
         (None, _) => {
-            set_requester(ensure(into_object(new), "spec"), admission);
+            set_requester(ensure_object(object_mut(new), "spec"), admission);
             restrict_subject(new)
         }
         (Some(old), Some(Subresource::Status | Subresource::Approval)) => {
@@ -84,7 +88,7 @@ fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Res
     }
 }
 
-fn set_requester(spec: &mut Fields, admission: &Admission<'_>) {
+fn set_requester(spec: &mut Fields, admission: &AdmissionContext<'_>) {
     for field in ["username", "uid", "groups", "extra"] {
         spec.remove(field);
     }
@@ -132,11 +136,11 @@ fn set_condition_timestamps(new: &mut Value, old: &Value, now: &str) {
     let conditions = new
         .pointer_mut("/status/conditions")
         .and_then(Value::as_array_mut);
-    for condition in conditions.into_iter().flatten().map(into_object) {
-        if unset(condition, "lastUpdateTime") {
+    for condition in conditions.into_iter().flatten().map(object_mut) {
+        if is_unset(condition, "lastUpdateTime") {
             condition.insert("lastUpdateTime".to_owned(), now.into());
         }
-        if !unset(condition, "lastTransitionTime") {
+        if !is_unset(condition, "lastTransitionTime") {
             continue;
         }
         let field = |name: &str| condition.get(name).and_then(Value::as_str);
@@ -150,7 +154,7 @@ fn set_condition_timestamps(new: &mut Value, old: &Value, now: &str) {
 }
 
 fn prepare_create(request: &mut Value) {
-    into_object(request).insert("status".to_owned(), json!({}));
+    object_mut(request).insert("status".to_owned(), json!({}));
 }
 
 fn conditions_of_type<'a>(request: &'a Value, kind: &str) -> Vec<&'a Value> {
@@ -187,7 +191,7 @@ fn prepare_status(new: &mut Value, old: &Value) {
 fn prepare_approval(new: &mut Value, old: &Value) {
     let conditions = new.pointer("/status/conditions").cloned();
     copy_field(new, old, "status");
-    let status = ensure(into_object(new), "status");
+    let status = ensure_object(object_mut(new), "status");
     match conditions {
         Some(conditions) => status.insert("conditions".to_owned(), conditions),
         None => status.remove("conditions"),
@@ -249,7 +253,7 @@ pub(crate) mod tests {
         let no_objects = FakeObjects::new(Vec::new());
         let groups = ["dev".to_owned()];
         let extra = BTreeMap::from([("from".to_owned(), vec!["token".to_owned()])]);
-        let admission = Admission {
+        let admission = AdmissionContext {
             requester: Requester {
                 name: "jane",
                 uid: "u1",
@@ -298,7 +302,7 @@ pub(crate) mod tests {
         new["status"]["conditions"] = json!([
             {"type": "Approved", "status": "True"}, {"type": "Failed", "status": "True"},
         ]);
-        let admission = Admission {
+        let admission = AdmissionContext {
             subresource: Some(Subresource::Status),
             ..no_objects.admission()
         };

@@ -6,6 +6,6 @@ use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "localsubjectaccessreview",
-    review: Some(Review::LocalAccess),
-    ..BuiltIn::of::<LocalSubjectAccessReview>()
+    review: Some(Review::LocalSubjectAccess),
+    ..BuiltIn::new::<LocalSubjectAccessReview>()
 });

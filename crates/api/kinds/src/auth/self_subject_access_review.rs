@@ -7,6 +7,6 @@ use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "selfsubjectaccessreview",
     namespaced: false,
-    review: Some(Review::SelfAccess),
-    ..BuiltIn::of::<SelfSubjectAccessReview>()
+    review: Some(Review::SelfSubjectAccess),
+    ..BuiltIn::new::<SelfSubjectAccessReview>()
 });

@@ -6,6 +6,6 @@ use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "selfsubjectreview",
     namespaced: false,
-    review: Some(Review::Myself),
-    ..BuiltIn::of::<SelfSubjectReview>()
+    review: Some(Review::SelfSubject),
+    ..BuiltIn::new::<SelfSubjectReview>()
 });

@@ -7,6 +7,6 @@ use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "selfsubjectrulesreview",
     namespaced: false,
-    review: Some(Review::SelfRules),
-    ..BuiltIn::of::<SelfSubjectRulesReview>()
+    review: Some(Review::SelfSubjectRules),
+    ..BuiltIn::new::<SelfSubjectRulesReview>()
 });

@@ -6,6 +6,6 @@ use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "subjectaccessreview",
     namespaced: false,
-    review: Some(Review::Access),
-    ..BuiltIn::of::<SubjectAccessReview>()
+    review: Some(Review::SubjectAccess),
+    ..BuiltIn::new::<SubjectAccessReview>()
 });

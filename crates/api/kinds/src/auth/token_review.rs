@@ -7,5 +7,5 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "tokenreview",
     namespaced: false,
     review: Some(Review::Token),
-    ..BuiltIn::of::<TokenReview>()
+    ..BuiltIn::new::<TokenReview>()
 });

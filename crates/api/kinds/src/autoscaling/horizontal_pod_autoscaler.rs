@@ -5,7 +5,9 @@ pub mod v1;
 mod validate;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
-use kontiki_apimachinery::json::{Fields, child, ensure, int, into_object, or_pointer, text};
+use kontiki_apimachinery::json::{
+    Fields, child_mut, default_if_null, ensure_object, int, object_mut, text,
+};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::{Value, json};
 
@@ -18,7 +20,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     hooks: HOOKS,
     other_versions: &[&v1::KIND],
-    ..BuiltIn::of::<HorizontalPodAutoscaler>()
+    ..BuiltIn::new::<HorizontalPodAutoscaler>()
 });
 
 const HOOKS: Hooks = Hooks {
@@ -43,29 +45,29 @@ const COLUMNS: &[Column] = &[
 const DEFAULT_CPU_UTILIZATION: i64 = 80;
 
 fn default(object: &mut Value) {
-    let spec = ensure(into_object(object), "spec");
-    or_pointer(spec, "minReplicas", 1);
+    let spec = ensure_object(object_mut(object), "spec");
+    default_if_null(spec, "minReplicas", 1);
     let metrics = spec.get("metrics").and_then(Value::as_array);
     if metrics.is_none_or(Vec::is_empty) {
         spec.insert("metrics".to_owned(), json!([default_metric()]));
     }
-    if let Some(behavior) = child(spec, "behavior") {
+    if let Some(behavior) = child_mut(spec, "behavior") {
         let scale_up_policies = json!([
             {"type": "Pods", "value": 4, "periodSeconds": 15},
             {"type": "Percent", "value": 100, "periodSeconds": 15},
         ]);
-        let up = ensure(behavior, "scaleUp");
-        or_pointer(up, "stabilizationWindowSeconds", 0);
+        let up = ensure_object(behavior, "scaleUp");
+        default_if_null(up, "stabilizationWindowSeconds", 0);
         default_scaling_rules(up, scale_up_policies);
         // The scale-down stabilization window gets no default here: it is a setting of the controller.
         let scale_down_policies = json!([{"type": "Percent", "value": 100, "periodSeconds": 15}]);
-        default_scaling_rules(ensure(behavior, "scaleDown"), scale_down_policies);
+        default_scaling_rules(ensure_object(behavior, "scaleDown"), scale_down_policies);
     }
 }
 
 fn default_scaling_rules(rules: &mut Fields, policies: Value) {
-    or_pointer(rules, "selectPolicy", "Max");
-    or_pointer(rules, "policies", policies);
+    default_if_null(rules, "selectPolicy", "Max");
+    default_if_null(rules, "policies", policies);
 }
 
 fn default_metric() -> Value {

@@ -103,8 +103,7 @@ impl Schedule {
     }
 
     /// Formats a time as RFC 3339 in the schedule's time zone.
-    #[deprecated = "written=>format_rfc3339 later 592900012"]
-    pub fn written(&self, unix_ms: u64) -> Option<String> {
+    pub fn format_rfc3339(&self, unix_ms: u64) -> Option<String> {
         let second = i64::try_from(unix_ms / 1000).ok()?;
         let time = self.tz.timestamp_opt(second, 0).single()?;
         Some(time.to_rfc3339_opts(SecondsFormat::Secs, true))
@@ -327,7 +326,7 @@ mod tests {
             (Some("Europe/Berlin"), "2026-07-02T03:00:00+02:00"),
         ] {
             let schedule = Schedule::parse("0 3 * * *", tz).unwrap();
-            let time = schedule.written(ms("2026-07-02T01:00:00.1Z"));
+            let time = schedule.format_rfc3339(ms("2026-07-02T01:00:00.1Z"));
             assert_eq!(time.as_deref(), Some(written));
         }
     }

@@ -2,11 +2,13 @@
 
 use k8s_openapi::api::batch::v1::{CronJob, CronJobSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{ensure, into_object, list, or, or_pointer, text};
-use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{
+    default_if_empty, default_if_null, ensure_object, list, object_mut, text,
+};
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_apimachinery::{label_selector, time};
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -17,8 +19,7 @@ use crate::pod_spec::{defaults, print, warnings};
 use crate::validation::{SPEC, decode_new};
 
 /// Annotation with the time of the last schedule change. The controller does not catch up on runs from before that time.
-#[deprecated = "RESCHEDULED=>RESCHEDULED_ANNOTATION later 592900013"]
-pub const RESCHEDULED: &str = "cronjob.kontiki.io/rescheduled";
+pub const RESCHEDULED_ANNOTATION: &str = "cronjob.kontiki.io/rescheduled";
 /// Leaves room for the 11 characters that are appended to form Job names.
 const MAX_NAME_BYTES: usize = 63 - 11;
 
@@ -28,7 +29,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     categories: &["all"],
     subresources: &[Subresource::Status],
     columns: COLUMNS,
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default,
         admit,
@@ -37,7 +38,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<CronJob>()
+    ..BuiltIn::new::<CronJob>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -63,35 +64,39 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn default(object: &mut Value) {
-    let spec = ensure(into_object(object), "spec");
-    or(spec, "concurrencyPolicy", "Allow");
-    or_pointer(spec, "suspend", false);
-    or_pointer(spec, "successfulJobsHistoryLimit", 3);
-    or_pointer(spec, "failedJobsHistoryLimit", 1);
+    let spec = ensure_object(object_mut(object), "spec");
+    default_if_empty(spec, "concurrencyPolicy", "Allow");
+    default_if_null(spec, "suspend", false);
+    default_if_null(spec, "successfulJobsHistoryLimit", 3);
+    default_if_null(spec, "failedJobsHistoryLimit", 1);
     // The Job gets its defaults when it is created. Only the pod template is defaulted now.
-    let template = ensure(spec, "jobTemplate");
-    ensure(template, "metadata");
-    let job_spec = ensure(template, "spec");
+    let template = ensure_object(spec, "jobTemplate");
+    ensure_object(template, "metadata");
+    let job_spec = ensure_object(template, "spec");
     job::default_pod_failure_policy(job_spec);
-    defaults::template(ensure(job_spec, "template"));
+    defaults::template(ensure_object(job_spec, "template"));
 }
 
 /// Records in an annotation when the schedule or time zone changed.
-fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
+fn admit(
+    new: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
     let Some(old) = old.filter(|_| admission.subresource.is_none()) else {
         return Ok(());
     };
     let schedule_of =
         |cron: &Value| ["schedule", "timeZone"].map(|field| cron["spec"][field].clone());
     let rescheduled_time = if schedule_of(new) == schedule_of(old) {
-        Meta::of(old).annotation(RESCHEDULED)
+        Meta::new(old).annotation(RESCHEDULED_ANNOTATION)
     } else {
         Some(admission.now)
     };
     if let Some(rescheduled_time) = rescheduled_time {
         let annotations = metadata_mut(new).entry("annotations");
         let annotations = object_mut(annotations.or_insert(Value::Null));
-        annotations.insert(RESCHEDULED.to_owned(), rescheduled_time.into());
+        annotations.insert(RESCHEDULED_ANNOTATION.to_owned(), rescheduled_time.into());
     }
     Ok(())
 }
@@ -104,7 +109,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let zone_path = SPEC.child("timeZone");
     validate_schedule(&mut errors, SPEC.child("schedule"), &spec.schedule);
     let path = SPEC.child("startingDeadlineSeconds");
-    errors.nonnegative_if(path, spec.starting_deadline_seconds);
+    errors.nonnegative_if_set(path, spec.starting_deadline_seconds);
     let old_zone = old
         .and_then(|old| old.pointer("/spec/timeZone"))
         .and_then(Value::as_str);
@@ -115,7 +120,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     let path = SPEC.child("concurrencyPolicy");
     let supported = &["Allow", "Forbid", "Replace"];
-    errors.one_of(path, spec.concurrency_policy.given(), supported);
+    errors.one_of(path, spec.concurrency_policy.or_empty(), supported);
     let job_spec = spec.job_template.spec.unwrap_or_default();
     job::validate_template_spec(&mut errors, &SPEC.child("jobTemplate"), &job_spec);
     for (field, limit) in [
@@ -125,11 +130,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         ),
         ("failedJobsHistoryLimit", spec.failed_jobs_history_limit),
     ] {
-        errors.nonnegative_if(SPEC.child(field), limit);
+        errors.nonnegative_if_set(SPEC.child(field), limit);
     }
-    let name = Meta::of(new).name();
+    let name = Meta::new(new).name();
     if old.is_none() && name.len() > MAX_NAME_BYTES {
-        let detail = kontiki_apimachinery::names::max_len(MAX_NAME_BYTES);
+        let detail = kontiki_apimachinery::names::max_len_error(MAX_NAME_BYTES);
         errors.invalid(Path::root("metadata.name"), name, detail);
     }
     errors.0
@@ -179,7 +184,7 @@ fn row(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         last.into(),
         names,
         images,
-        label_selector::cell_at(object, "/spec/jobTemplate/spec/selector").into(),
+        label_selector::format_at(object, "/spec/jobTemplate/spec/selector").into(),
     ]
 }
 
@@ -219,7 +224,8 @@ mod tests {
     fn schedule_change_is_recorded_in_an_annotation() {
         let no_objects = FakeObjects::new(Vec::new());
         let admission = no_objects.admission();
-        let annotation = |cron: &Value| cron["metadata"]["annotations"][RESCHEDULED].clone();
+        let annotation =
+            |cron: &Value| cron["metadata"]["annotations"][RESCHEDULED_ANNOTATION].clone();
         let mut new = nightly();
         new["spec"]["suspend"] = json!(true);
         KIND.admit(&mut new, Some(&nightly()), &admission).unwrap();

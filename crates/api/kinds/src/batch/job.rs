@@ -6,7 +6,8 @@ mod validate;
 
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use kontiki_apimachinery::json::{
-    Fields, child, decode, each, ensure, int, into_object, or, or_pointer, text,
+    Fields, child_mut, decode, default_if_empty, default_if_null, ensure_object, int, items_mut,
+    object_mut, text,
 };
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::{label_selector, time};
@@ -37,7 +38,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Status],
     columns: COLUMNS,
     selectable: &["status.successful"],
-    counts_generation: true,
+    has_generation: true,
     // Upstream's default, which predates `propagationPolicy`.
     orphans_dependents: true,
     deletion_warning: Some(
@@ -59,7 +60,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         },
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Job>()
+    ..BuiltIn::new::<Job>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -77,21 +78,21 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn default(job: &mut Value) {
-    let object = into_object(job);
-    let spec = ensure(object, "spec");
+    let object = object_mut(job);
+    let spec = ensure_object(object, "spec");
     if spec.get("completions").is_none_or(Value::is_null)
         && spec.get("parallelism").is_none_or(Value::is_null)
     {
-        or_pointer(spec, "completions", 1);
+        default_if_null(spec, "completions", 1);
     }
-    or_pointer(spec, "parallelism", 1);
+    default_if_null(spec, "parallelism", 1);
     let per_index = spec
         .get("backoffLimitPerIndex")
         .is_some_and(|limit| !limit.is_null());
-    or_pointer(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
-    or_pointer(spec, "completionMode", "NonIndexed");
-    or_pointer(spec, "suspend", false);
-    or_pointer(spec, "manualSelector", false);
+    default_if_null(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
+    default_if_null(spec, "completionMode", "NonIndexed");
+    default_if_null(spec, "suspend", false);
+    default_if_null(spec, "manualSelector", false);
     let has_failure_policy = spec
         .get("podFailurePolicy")
         .is_some_and(|policy| !policy.is_null());
@@ -100,13 +101,13 @@ fn default(job: &mut Value) {
     } else {
         "TerminatingOrFailed"
     };
-    or_pointer(spec, "podReplacementPolicy", replacement);
+    default_if_null(spec, "podReplacementPolicy", replacement);
     default_pod_failure_policy(spec);
     let template = spec
         .get("template")
         .and_then(|template| template.pointer("/metadata/labels"));
     let labels = template.cloned().unwrap_or_default();
-    let metadata = ensure(object, "metadata");
+    let metadata = ensure_object(object, "metadata");
     let unlabelled = match metadata.get("labels") {
         Some(Value::Object(labels)) => labels.is_empty(),
         _ => true,
@@ -119,12 +120,12 @@ fn default(job: &mut Value) {
 
 /// Defaults the `status` of each `onPodConditions` pattern to `True`.
 pub(crate) fn default_pod_failure_policy(spec: &mut Fields) {
-    let Some(policy) = child(spec, "podFailurePolicy") else {
+    let Some(policy) = child_mut(spec, "podFailurePolicy") else {
         return;
     };
-    for rule in each(policy, "rules") {
-        for pattern in each(rule, "onPodConditions") {
-            or(pattern, "status", "True");
+    for rule in items_mut(policy, "rules") {
+        for pattern in items_mut(rule, "onPodConditions") {
+            default_if_empty(pattern, "status", "True");
         }
     }
 }
@@ -134,10 +135,13 @@ fn prepare_create(job: &mut Value) {
     if job.pointer("/spec/manualSelector") == Some(&Value::Bool(true)) {
         return;
     }
-    let meta = Meta::of(job);
+    let meta = Meta::new(job);
     let (uid, name) = (meta.uid().to_owned(), meta.name().to_owned());
-    let spec = ensure(into_object(job), "spec");
-    let labels = ensure(ensure(ensure(spec, "template"), "metadata"), "labels");
+    let spec = ensure_object(object_mut(job), "spec");
+    let labels = ensure_object(
+        ensure_object(ensure_object(spec, "template"), "metadata"),
+        "labels",
+    );
     for (label, value) in [
         (LEGACY_JOB_NAME_LABEL, &name),
         (JOB_NAME_LABEL, &name),
@@ -148,12 +152,12 @@ fn prepare_create(job: &mut Value) {
         labels.entry(label).or_insert_with(|| json!(value));
     }
     let labels = Value::Object(labels.clone());
-    let match_labels = ensure(ensure(spec, "selector"), "matchLabels");
+    let match_labels = ensure_object(ensure_object(spec, "selector"), "matchLabels");
     match_labels
         .entry(CONTROLLER_UID_LABEL)
         .or_insert_with(|| json!(uid));
     // A Job without labels inherits those of its pods, so that one selector finds both.
-    let metadata = ensure(into_object(job), "metadata");
+    let metadata = ensure_object(object_mut(job), "metadata");
     metadata.entry("labels").or_insert(labels);
 }
 
@@ -197,7 +201,7 @@ fn row(job: &Value, now_unix_ms: u64) -> Vec<Value> {
         duration.into(),
         names,
         images,
-        label_selector::cell_at(job, "/spec/selector").into(),
+        label_selector::format_at(job, "/spec/selector").into(),
     ]
 }
 

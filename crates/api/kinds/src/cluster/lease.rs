@@ -25,7 +25,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Lease>()
+    ..BuiltIn::new::<Lease>()
 });
 
 /// Drops the fields of coordinated leader election, whose feature gate is off by default, unless the old Lease had them.

@@ -34,7 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     unconditional_update: false,
     hooks: Hooks {
         validate,
@@ -42,7 +42,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<PodDisruptionBudget>()
+    ..BuiltIn::new::<PodDisruptionBudget>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -64,7 +64,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         }
     }
     label_selector::validate(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
-    errors.one_of_if(
+    errors.one_of_if_set(
         SPEC.child("unhealthyPodEvictionPolicy"),
         spec.unhealthy_pod_eviction_policy.as_deref(),
         &["AlwaysAllow", "IfHealthyBudget"],

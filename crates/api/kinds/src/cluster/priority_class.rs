@@ -5,10 +5,10 @@ use std::sync::Arc;
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{int, into_object, or_pointer, text};
+use kontiki_apimachinery::json::{default_if_null, int, object_mut, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::resources::PRIORITY_CLASSES;
-use kontiki_scheme::admission::{Admission, Denied, Objects};
+use kontiki_scheme::admission::{AdmissionContext, Denied, ObjectReader};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
@@ -59,8 +59,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ],
     hooks: Hooks {
         default: |class| {
-            or_pointer(
-                into_object(class),
+            default_if_null(
+                object_mut(class),
                 "preemptionPolicy",
                 "PreemptLowerPriority",
             )
@@ -75,7 +75,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<PriorityClass>()
+    ..BuiltIn::new::<PriorityClass>()
 });
 
 /// The value of the system class with this name.
@@ -89,7 +89,7 @@ fn is_default(class: &Value) -> bool {
 }
 
 /// The class for pods that specify none. If several are marked as default, the lowest value wins.
-pub(crate) fn default_class(objects: &dyn Objects) -> Option<Arc<Value>> {
+pub(crate) fn default_class(objects: &dyn ObjectReader) -> Option<Arc<Value>> {
     objects
         .list(PRIORITY_CLASSES)
         .into_iter()
@@ -98,7 +98,7 @@ pub(crate) fn default_class(objects: &dyn Objects) -> Option<Arc<Value>> {
 }
 
 /// Looks up a class by name. The system classes are found even before they are stored.
-pub(crate) fn get_class(objects: &dyn Objects, name: &str) -> Option<Arc<Value>> {
+pub(crate) fn get_class(objects: &dyn ObjectReader, name: &str) -> Option<Arc<Value>> {
     objects.get(PRIORITY_CLASSES, "", name).or_else(|| {
         let value = system_priority(name)?;
         let class = serde_json::json!({
@@ -108,15 +108,19 @@ pub(crate) fn get_class(objects: &dyn Objects, name: &str) -> Option<Arc<Value>>
     })
 }
 
-fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
+fn admit(
+    new: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
     if !is_default(new) {
         return Ok(());
     }
     match default_class(admission.objects) {
-        Some(other) if old.is_none() || Meta::of(&other).name() != Meta::of(new).name() => {
+        Some(other) if old.is_none() || Meta::new(&other).name() != Meta::new(new).name() => {
             Err(Denied(format!(
                 "PriorityClass {} is already marked as default. Only one default can exist",
-                Meta::of(&other).name()
+                Meta::new(&other).name()
             )))
         }
         _ => Ok(()),
@@ -124,7 +128,7 @@ fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Res
 }
 
 fn admit_delete(class: &Value) -> Result<(), Denied> {
-    if system_priority(Meta::of(class).name()).is_some() {
+    if system_priority(Meta::new(class).name()).is_some() {
         let message = "this is a system priority class and cannot be deleted";
         return Err(Denied(message.to_owned()));
     }
@@ -142,7 +146,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         validate_immutable(&mut errors, policy_path, &policy(new), &policy(old));
         return errors.0;
     }
-    if Meta::of(new).name().starts_with(SYSTEM_PREFIX) {
+    if Meta::new(new).name().starts_with(SYSTEM_PREFIX) {
         if let Err(error) = check_system_class(new) {
             let detail = format!(
                 "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {error}"
@@ -156,13 +160,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     match new.get("preemptionPolicy").and_then(Value::as_str) {
         Some("") => errors.required(policy_path, ""),
-        policy => errors.one_of_if(policy_path, policy, &["PreemptLowerPriority", "Never"]),
+        policy => errors.one_of_if_set(policy_path, policy, &["PreemptLowerPriority", "Never"]),
     }
     errors.0
 }
 
 fn check_system_class(class: &Value) -> Result<(), String> {
-    let name = Meta::of(class).name();
+    let name = Meta::new(class).name();
     let Some(value) = system_priority(name) else {
         return Err(format!("{name} is not a known system priority class"));
     };

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::names;
-use kontiki_apimachinery::names::labels;
+use kontiki_apimachinery::names::validate_label_map;
 use kontiki_apimachinery::pod::resources;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
@@ -36,7 +36,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<RuntimeClass>()
+    ..BuiltIn::new::<RuntimeClass>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -60,7 +60,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     if let Some(scheduling) = class.scheduling {
         let scheduling_path = Path::root("scheduling");
-        labels(
+        validate_label_map(
             &mut errors,
             &scheduling_path.child("nodeSelector"),
             scheduling.node_selector.as_ref(),
@@ -68,7 +68,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         placement::validate_tolerations(
             &mut errors,
             &scheduling_path.child("tolerations"),
-            scheduling.tolerations.given(),
+            scheduling.tolerations.or_empty(),
         );
     }
     if let Some(old) = old {

@@ -7,5 +7,5 @@ use kontiki_scheme::kind::{BuiltIn, Kind, Review};
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "binding",
     review: Some(Review::Binding),
-    ..BuiltIn::of::<Binding>()
+    ..BuiltIn::new::<Binding>()
 });

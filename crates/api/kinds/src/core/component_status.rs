@@ -9,7 +9,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "componentstatus",
     short_names: &["cs"],
     namespaced: false,
-    observed: true,
+    is_virtual: true,
     deprecation: Some("v1 ComponentStatus is deprecated in v1.19+"),
     columns: &[
         Column::NAME,
@@ -18,12 +18,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::text("Error", "Error of the component conditions"),
     ],
     hooks: Hooks { row, ..Hooks::NONE },
-    ..BuiltIn::of::<ComponentStatus>()
+    ..BuiltIn::new::<ComponentStatus>()
 });
 
 /// Builds the ComponentStatus of a component from the message or error of its health check.
-#[deprecated = "of=>from_health later 592900016"]
-pub fn of(name: &str, health: &Result<String, String>) -> Value {
+pub fn from_health(name: &str, health: &Result<String, String>) -> Value {
     let condition = match health {
         Ok(message) => json!({"type": "Healthy", "status": "True", "message": message}),
         Err(error) => json!({"type": "Healthy", "status": "Unknown", "error": error}),
@@ -59,7 +58,7 @@ mod tests {
 
     #[test]
     fn row_shows_health() {
-        let cells = |health| KIND.row(&of("scheduler", &health), 0);
+        let cells = |health| KIND.row(&from_health("scheduler", &health), 0);
         assert_eq!(cells(Ok("ok".into())), ["scheduler", "Healthy", "ok", ""]);
         assert_eq!(
             cells(Err("gone".into())),

@@ -25,7 +25,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ConfigMap>()
+    ..BuiltIn::new::<ConfigMap>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {

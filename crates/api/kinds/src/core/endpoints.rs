@@ -35,7 +35,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Endpoints>()
+    ..BuiltIn::new::<Endpoints>()
 });
 
 /// The array at `field`.

@@ -23,7 +23,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     create_on_update: true,
     hooks: HOOKS,
     other_versions: &[&events_v1::KIND],
-    ..BuiltIn::of::<Event>()
+    ..BuiltIn::new::<Event>()
 });
 
 const SELECTABLE: &[&str] = &[
@@ -75,7 +75,7 @@ const COLUMNS: &[Column] = &[
 /// Validation shared by both API versions (upstream's `legacyValidateEvent`).
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let namespace = Meta::of(new).namespace();
+    let namespace = Meta::new(new).namespace();
     let involved_namespace = text(new, "/involvedObject/namespace");
     let has_time = !text(new, "/eventTime").is_empty();
     let namespaces_match = match (involved_namespace, has_time) {

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{LimitRange, LimitRangeItem, LimitRangeSpec};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{each, ensure, into_object};
+use kontiki_apimachinery::json::{ensure_object, items_mut, object_mut};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
@@ -35,13 +35,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<LimitRange>()
+    ..BuiltIn::new::<LimitRange>()
 });
 
 /// For containers, `default` falls back to `max`, and `defaultRequest` to `default` and then to `min`.
 fn default(object: &mut Value) {
-    let spec = ensure(into_object(object), "spec");
-    for item in each(spec, "limits") {
+    let spec = ensure_object(object_mut(object), "spec");
+    for item in items_mut(spec, "limits") {
         if item.get("type").is_none_or(|kind| kind != "Container") {
             continue;
         }
@@ -51,13 +51,13 @@ fn default(object: &mut Value) {
             ("min", "defaultRequest"),
         ] {
             let amounts = item.get(from).and_then(Value::as_object).cloned();
-            let target = ensure(item, to);
+            let target = ensure_object(item, to);
             for (name, amount) in amounts.into_iter().flatten() {
                 target.entry(name).or_insert(amount);
             }
         }
         for field in ["default", "defaultRequest"] {
-            if ensure(item, field).is_empty() {
+            if ensure_object(item, field).is_empty() {
                 item.remove(field);
             }
         }
@@ -112,9 +112,9 @@ fn validate_resource_names(errors: &mut Errors, path: &Path<'_>, item: &LimitRan
         }
         for name in names {
             if is_for_containers {
-                resources::container_name(errors, path.key(name), name);
+                resources::validate_container_name(errors, path.key(name), name);
             } else {
-                resources::name(errors, path.key(name), name);
+                resources::validate_name(errors, path.key(name), name);
             }
         }
     }
@@ -228,7 +228,7 @@ fn to_f64(amount: Quantity) -> f64 {
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    let created = Meta::of(object).creation_timestamp();
+    let created = Meta::new(object).creation_timestamp();
     vec![created.into()]
 }
 

@@ -27,7 +27,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::AGE,
     ],
     selectable: &["status.phase"],
-    name_rule: names::label,
+    name_rule: names::name_is_dns_label,
     hooks: Hooks {
         default,
         admit_delete,
@@ -39,12 +39,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         fields,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Namespace>()
+    ..BuiltIn::new::<Namespace>()
 });
 
 fn default(object: &mut Value) {
-    let name = Meta::of(object).name().to_owned();
-    let deleting = Meta::of(object).is_deleting();
+    let name = Meta::new(object).name().to_owned();
+    let deleting = Meta::new(object).is_deleting();
     if !name.is_empty() {
         let labels = metadata_mut(object)
             .entry("labels")
@@ -59,7 +59,7 @@ fn default(object: &mut Value) {
 }
 
 fn admit_delete(namespace: &Value) -> Result<(), Denied> {
-    if IMMORTAL_NAMESPACES.contains(&Meta::of(namespace).name()) {
+    if IMMORTAL_NAMESPACES.contains(&Meta::new(namespace).name()) {
         return Err(Denied("this namespace may not be deleted".to_owned()));
     }
     Ok(())
@@ -102,7 +102,7 @@ fn finalizer_errors(finalizer: &str) -> Vec<FieldError> {
 
 fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let phase = text(new, "/status/phase");
-    let (expected, detail) = if !Meta::of(new).is_deleting() {
+    let (expected, detail) = if !Meta::new(new).is_deleting() {
         (
             "Active",
             "may only be 'Active' if `deletionTimestamp` is empty",

@@ -4,12 +4,12 @@ use std::collections::{BTreeSet, HashSet};
 
 use k8s_openapi::api::core::v1::{Node, NodeStatus};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::{Meta, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
@@ -58,7 +58,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         fields,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Node>()
+    ..BuiltIn::new::<Node>()
 });
 
 fn default(object: &mut Value) {
@@ -84,7 +84,11 @@ fn default(object: &mut Value) {
 }
 
 /// Taints a new node as not ready until its conditions are known (upstream plugin `TaintNodesByCondition`).
-fn admit(node: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
+fn admit(
+    node: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
     if old.is_some() || admission.subresource.is_some() {
         return Ok(());
     }
@@ -139,11 +143,11 @@ fn validate_status(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     ] {
         let path = STATUS.child(list);
         for (name, amount) in amounts.iter().flatten() {
-            resources::amount(&mut errors, path.child(name), name, amount);
+            resources::validate_amount(&mut errors, path.child(name), name, amount);
         }
     }
     let mut seen = HashSet::new();
-    for (path, address) in STATUS.child("addresses").items(status.addresses.given()) {
+    for (path, address) in STATUS.child("addresses").items(status.addresses.or_empty()) {
         if old.is_some() && !seen.insert((&address.type_, &address.address)) {
             errors.duplicate(path, to_value(address));
         }
@@ -256,7 +260,7 @@ fn is_unschedulable(node: &Value) -> bool {
 }
 
 fn roles(node: &Value) -> String {
-    let roles: BTreeSet<&str> = Meta::of(node)
+    let roles: BTreeSet<&str> = Meta::new(node)
         .labels()
         .filter_map(|(key, value)| match key.strip_prefix(ROLE_PREFIX) {
             Some(role) => Some(role),

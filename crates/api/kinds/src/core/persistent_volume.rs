@@ -4,7 +4,9 @@ mod sources;
 mod validate;
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kontiki_apimachinery::json::{child, ensure, into_object, list, or, or_pointer, text};
+use kontiki_apimachinery::json::{
+    child_mut, default_if_empty, default_if_null, ensure_object, list, object_mut, text,
+};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
@@ -32,7 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         fields,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<PersistentVolume>()
+    ..BuiltIn::new::<PersistentVolume>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -62,30 +64,30 @@ const COLUMNS: &[Column] = &[
 const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
 fn default(object: &mut Value) {
-    let fields = into_object(object);
-    or(ensure(fields, "status"), "phase", "Pending");
-    let spec = ensure(fields, "spec");
-    or(spec, "persistentVolumeReclaimPolicy", "Retain");
-    or_pointer(spec, "volumeMode", "Filesystem");
+    let fields = object_mut(object);
+    default_if_empty(ensure_object(fields, "status"), "phase", "Pending");
+    let spec = ensure_object(fields, "spec");
+    default_if_empty(spec, "persistentVolumeReclaimPolicy", "Retain");
+    default_if_null(spec, "volumeMode", "Filesystem");
     default_volumes::default_network_storage(spec);
-    if let Some(host_path) = child(spec, "hostPath") {
-        or_pointer(host_path, "type", "");
+    if let Some(host_path) = child_mut(spec, "hostPath") {
+        default_if_null(host_path, "type", "");
     }
 }
 
 fn prepare_create(object: &mut Value) {
     // The first phase begins at the creation timestamp, which is already set.
-    let created = Meta::of(object).get("creationTimestamp").cloned();
+    let created = Meta::new(object).get("creationTimestamp").cloned();
     let mut status = json!({"phase": "Pending"});
     if let Some(created) = created {
         status["lastPhaseTransitionTime"] = created;
     }
-    into_object(object).insert("status".to_owned(), status);
+    object_mut(object).insert("status".to_owned(), status);
 }
 
 fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
     let mut warnings: Vec<String> = class_warning(new).into_iter().collect();
-    if Meta::of(new).annotation(MOUNT_OPTIONS).is_some() {
+    if Meta::new(new).annotation(MOUNT_OPTIONS).is_some() {
         warnings.push(format!(
             "metadata.annotations[{MOUNT_OPTIONS}]: deprecated since v1.31; use \"mountOptions\" \
              attribute instead"

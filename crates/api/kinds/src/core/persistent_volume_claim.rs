@@ -5,10 +5,12 @@ mod validate;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec};
-use kontiki_apimachinery::json::{Fields, decode, ensure, into_object, list, or, or_pointer, text};
+use kontiki_apimachinery::json::{
+    Fields, decode, default_if_empty, default_if_null, ensure_object, list, object_mut, text,
+};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
@@ -27,7 +29,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     columns: COLUMNS,
     returns_deleted: true,
     hooks: Hooks {
-        default: |object| set_defaults(into_object(object)),
+        default: |object| set_defaults(object_mut(object)),
         admit,
         prepare_create,
         prepare_update: |new, old| sync_data_sources(new, Some(old)),
@@ -37,7 +39,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<PersistentVolumeClaim>()
+    ..BuiltIn::new::<PersistentVolumeClaim>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -60,29 +62,32 @@ const COLUMNS: &[Column] = &[
 
 /// Sets the defaults of a claim, or of a StatefulSet's claim template.
 pub fn set_defaults(claim: &mut Fields) {
-    or(ensure(claim, "status"), "phase", "Pending");
-    or_pointer(ensure(claim, "spec"), "volumeMode", "Filesystem");
+    default_if_empty(ensure_object(claim, "status"), "phase", "Pending");
+    default_if_null(ensure_object(claim, "spec"), "volumeMode", "Filesystem");
 }
 
 /// Assigns the default StorageClass to a new claim that specifies none (upstream plugin `DefaultStorageClass`).
-fn admit(claim: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
+fn admit(
+    claim: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
     let has_no_class = claim
         .pointer("/spec/storageClassName")
         .is_none_or(Value::is_null)
-        && Meta::of(claim).annotation(CLASS_ANNOTATION).is_none();
+        && Meta::new(claim).annotation(CLASS_ANNOTATION).is_none();
     if old.is_some() || admission.subresource.is_some() || !has_no_class {
         return Ok(());
     }
     if let Some(class) = storage_class::default_class(admission.objects) {
-        let name = Meta::of(&class).name().to_owned();
-        ensure(into_object(claim), "spec").insert("storageClassName".to_owned(), name.into());
+        let name = Meta::new(&class).name().to_owned();
+        ensure_object(object_mut(claim), "spec").insert("storageClassName".to_owned(), name.into());
     }
     Ok(())
 }
 
 /// Denies an expansion unless the claim is bound and its class allows it (upstream plugin `PersistentVolumeClaimResize`).
-#[deprecated = "check_growth=>admit_resize later 592900019"]
-pub fn check_growth(
+pub fn admit_resize(
     claim: &Value,
     old: &Value,
     get_class: impl FnOnce(&str) -> Option<Arc<Value>>,
@@ -112,12 +117,12 @@ pub fn check_growth(
 }
 
 fn class_of(claim: &Value) -> &str {
-    let annotated = Meta::of(claim).annotation(CLASS_ANNOTATION);
+    let annotated = Meta::new(claim).annotation(CLASS_ANNOTATION);
     annotated.unwrap_or_else(|| text(claim, "/spec/storageClassName"))
 }
 
 fn prepare_create(object: &mut Value) {
-    into_object(object).insert("status".to_owned(), json!({"phase": "Pending"}));
+    object_mut(object).insert("status".to_owned(), json!({"phase": "Pending"}));
     let source = object.pointer("/spec/dataSource");
     let is_legacy_source = source.is_none_or(|source| {
         let (group, kind) = (text(source, "/apiGroup"), text(source, "/kind"));
@@ -126,7 +131,7 @@ fn prepare_create(object: &mut Value) {
     });
     // Old clients expect a `dataSource` of any other kind to be dropped. Such sources belong in `dataSourceRef`.
     if !is_legacy_source {
-        ensure(into_object(object), "spec").remove("dataSource");
+        ensure_object(object_mut(object), "spec").remove("dataSource");
     }
     sync_data_sources(object, None);
 }
@@ -135,7 +140,7 @@ fn prepare_create(object: &mut Value) {
 fn sync_data_sources(new: &mut Value, old: Option<&Value>) {
     let is_set = |value: Option<&Value>| value.is_some_and(|value| !value.is_null());
     let had_namespace = |object: &Value| !text(object, "/spec/dataSourceRef/namespace").is_empty();
-    let spec = ensure(into_object(new), "spec");
+    let spec = ensure_object(object_mut(new), "spec");
     let is_cross_namespace = spec
         .get("dataSourceRef")
         .is_some_and(|source| !text(source, "/namespace").is_empty());
@@ -173,7 +178,7 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
 
 /// Warns about the deprecated storage class annotation.
 pub(crate) fn class_warning(object: &Value) -> Option<String> {
-    Meta::of(object).annotation(CLASS_ANNOTATION)?;
+    Meta::new(object).annotation(CLASS_ANNOTATION)?;
     Some(format!(
         "metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" \
          attribute instead"
@@ -200,7 +205,7 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
 
 /// The phase, or `Terminating` while the object is being deleted.
 pub(crate) fn phase_cell(object: &Value) -> Value {
-    if Meta::of(object).is_deleting() {
+    if Meta::new(object).is_deleting() {
         "Terminating".into()
     } else {
         table::text(object, "/status/phase", "")
@@ -214,7 +219,7 @@ pub(crate) fn capacity_cell(object: &Value, pointer: &str) -> String {
 
 /// The storage class of a claim or volume. The annotation takes precedence.
 pub(crate) fn class_cell(object: &Value) -> Value {
-    match Meta::of(object).annotation(CLASS_ANNOTATION) {
+    match Meta::new(object).annotation(CLASS_ANNOTATION) {
         Some(class) => class.into(),
         None => table::text(object, "/spec/storageClassName", ""),
     }
@@ -268,7 +273,7 @@ mod tests {
             ("", "2Gi", "Bound", unsupported),
         ] {
             let (old, new) = (claim(class, "1Gi", phase), claim(class, size, phase));
-            let message = check_growth(&new, &old, get_class)
+            let message = admit_resize(&new, &old, get_class)
                 .map_or_else(|denied| denied.0, |()| String::new());
             assert_eq!(message, expected, "{class} {size} {phase}");
         }

@@ -15,7 +15,7 @@ mod update;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::StatusMetadata;
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
@@ -39,7 +39,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Subresource::Resize,
         Subresource::Status,
     ],
-    status_metadata: StatusMetadata::SentBut(&["deletionTimestamp", "ownerReferences"]),
+    status_metadata: StatusMetadata::AllExcept(&["deletionTimestamp", "ownerReferences"]),
     columns: COLUMNS,
     selectable: &[
         "spec.nodeName",
@@ -51,7 +51,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         "status.podIP",
         "status.nominatedNodeName",
     ],
-    counts_generation: true,
+    has_generation: true,
     graceful_delete: true,
     status_resets: &[
         &["spec"],
@@ -64,17 +64,17 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         admit,
         prepare_create: strategy::prepare_create,
         prepare_status: strategy::prepare_status,
-        prepare_part,
+        prepare_subresource: prepare_part,
         validate,
-        examine: Some(update::validate_create_with_warnings),
+        validate_create: Some(update::validate_create_with_warnings),
         validate_status: status::validate,
-        validate_part,
+        validate_subresource: validate_part,
         warnings: warnings::pod_app_armor,
         row: row::cells,
         fields,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Pod>()
+    ..BuiltIn::new::<Pod>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -111,7 +111,11 @@ const COLUMNS: &[Column] = &[
     ),
 ];
 
-fn admit(pod: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
+fn admit(
+    pod: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
     if old.is_none() && admission.subresource.is_none() {
         runtime_class::admit(pod, admission.objects)?;
     }

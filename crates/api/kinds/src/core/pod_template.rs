@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{PodTemplate, PodTemplateSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{ensure, into_object};
+use kontiki_apimachinery::json::{ensure_object, object_mut};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
@@ -21,16 +21,16 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "The labels of pods created from the template.",
         ),
     ],
-    counts_generation: true,
+    has_generation: true,
     returns_deleted: true,
     hooks: Hooks {
-        default: |object| defaults::template(ensure(into_object(object), "template")),
+        default: |object| defaults::template(ensure_object(object_mut(object), "template")),
         validate,
         warnings: |new, old| warnings::template(new, old, "template"),
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<PodTemplate>()
+    ..BuiltIn::new::<PodTemplate>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {

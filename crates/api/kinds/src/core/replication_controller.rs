@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerSpe
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{child, ensure, into_object, or_pointer};
+use kontiki_apimachinery::json::{child_mut, default_if_null, ensure_object, object_mut};
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind, Subresource};
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Scale, Subresource::Status],
     columns: workload::COLUMNS,
     selectable: &["status.replicas"],
-    counts_generation: true,
+    has_generation: true,
     // Upstream's default, which predates `propagationPolicy`.
     orphans_dependents: true,
     hooks: Hooks {
@@ -31,25 +31,25 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         fields: workload::fields,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ReplicationController>()
+    ..BuiltIn::new::<ReplicationController>()
 });
 
 fn default(object: &mut Value) {
     let labels = object.pointer("/spec/template/metadata/labels").cloned();
     let labels = labels.filter(|labels| labels.as_object().is_some_and(|map| !map.is_empty()));
-    let fields = into_object(object);
-    let spec = ensure(fields, "spec");
-    or_pointer(spec, "replicas", 1);
+    let fields = object_mut(object);
+    let spec = ensure_object(fields, "spec");
+    default_if_null(spec, "replicas", 1);
     if let Some(labels) = labels {
         for (parent, field) in [("spec", "selector"), ("metadata", "labels")] {
-            let parent = ensure(fields, parent);
-            if child(parent, field).is_none_or(|map| map.is_empty()) {
+            let parent = ensure_object(fields, parent);
+            if child_mut(parent, field).is_none_or(|map| map.is_empty()) {
                 parent.insert(field.to_owned(), labels.clone());
             }
         }
     }
-    let spec = ensure(fields, "spec");
-    if let Some(template) = child(spec, "template") {
+    let spec = ensure_object(fields, "spec");
+    if let Some(template) = child_mut(spec, "template") {
         defaults::template(template);
     }
 }
@@ -59,12 +59,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<ReplicationControllerSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    errors.nonnegative_if(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
+    errors.nonnegative_if_set(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     let selector = spec.selector.clone().unwrap_or_default();
     if selector.is_empty() {
         errors.required(SPEC.child("selector"), "");
     }
-    errors.nonnegative_if(SPEC.child("replicas"), spec.replicas);
+    errors.nonnegative_if_set(SPEC.child("replicas"), spec.replicas);
     let path = SPEC.child("template");
     let Some(template) = &spec.template else {
         errors.required(path, "");

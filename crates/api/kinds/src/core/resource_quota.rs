@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{ResourceQuota, ResourceQuotaSpec, ResourceQuotaStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
@@ -36,7 +36,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ResourceQuota>()
+    ..BuiltIn::new::<ResourceQuota>()
 });
 
 const TERMINATING: &str = "Terminating";
@@ -57,11 +57,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     validate_scope_selector(&mut errors, &spec);
     if let Some(old_spec) = old.and_then(|old| decode_old::<ResourceQuotaSpec>(old, "/spec")) {
         let set = |scopes: &Option<Vec<String>>| -> BTreeSet<String> {
-            scopes.given().iter().cloned().collect()
+            scopes.or_empty().iter().cloned().collect()
         };
         if set(&spec.scopes) != set(&old_spec.scopes) {
             let path = SPEC.child("scopes");
-            errors.invalid(path, spec.scopes.given(), "field is immutable");
+            errors.invalid(path, spec.scopes.or_empty(), "field is immutable");
         }
     }
     errors.0
@@ -86,11 +86,12 @@ fn validate_amounts(
 ) {
     for (name, amount) in amounts.into_iter().flatten() {
         let path = path.key(name);
-        if resources::name(errors, path, name) && !name.contains('/') && !is_standard(name) {
+        if resources::validate_name(errors, path, name) && !name.contains('/') && !is_standard(name)
+        {
             let detail = "must be a standard resource for quotas";
             errors.invalid(path, name.as_str(), detail);
         }
-        resources::amount(errors, path, name, amount);
+        resources::validate_amount(errors, path, name, amount);
     }
 }
 
@@ -102,7 +103,7 @@ fn is_standard(name: &str) -> bool {
         name.strip_prefix("limits.").unwrap_or(plain),
         "cpu" | "memory" | "ephemeral-storage"
     );
-    storage || is_compute || resources::is_counted(name) || resources::is_hugepages(plain)
+    storage || is_compute || resources::is_object_count(name) || resources::is_hugepages(plain)
 }
 
 fn is_scope(scope: &str) -> bool {
@@ -166,7 +167,7 @@ fn has_conflict(scopes: &BTreeSet<&str>) -> bool {
 
 fn validate_scopes(errors: &mut Errors, spec: &ResourceQuotaSpec) {
     let path = SPEC.child("scopes");
-    let scopes = spec.scopes.given();
+    let scopes = spec.scopes.or_empty();
     let mut count_unsupported = unsupported_resource_counter(spec);
     for scope in scopes {
         if errors.is_full() {
@@ -189,7 +190,7 @@ fn validate_scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
         return;
     };
     let path = SPEC.child("scopeSelector.matchExpressions");
-    let requirements = selector.match_expressions.given();
+    let requirements = selector.match_expressions.or_empty();
     let mut count_unsupported = unsupported_resource_counter(spec);
     for requirement in requirements {
         let scope = requirement.scope_name.as_str();
@@ -212,7 +213,7 @@ fn validate_scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
                           ResourceQuotaScopeCrossNamespacePodAffinity";
             errors.invalid(path.child("operator"), operator, detail);
         }
-        let values = requirement.values.given();
+        let values = requirement.values.or_empty();
         match operator {
             "In" | "NotIn" if values.is_empty() => {
                 let detail = "must be at least one value when `operator` is 'In' or 'NotIn' for scope \
@@ -236,7 +237,7 @@ fn validate_scope_selector(errors: &mut Errors, spec: &ResourceQuotaSpec) {
         .iter()
         .map(|requirement| requirement.scope_name.as_str());
     if has_conflict(&scopes.collect()) {
-        errors.invalid(path, spec.scopes.given(), "conflicting scopes");
+        errors.invalid(path, spec.scopes.or_empty(), "conflicting scopes");
     }
 }
 

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
-use kontiki_apimachinery::json::or;
+use kontiki_apimachinery::json::default_if_empty;
 use kontiki_apimachinery::meta::{Meta, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -48,12 +48,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         fields,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Secret>()
+    ..BuiltIn::new::<Secret>()
 });
 
 fn default(object: &mut Value) {
     let fields = object_mut(object);
-    or(fields, "type", OPAQUE);
+    default_if_empty(fields, "type", OPAQUE);
     // `stringData` is write-only and is merged into `data`.
     let Some(Value::Object(texts)) = fields.remove("stringData") else {
         return;
@@ -105,7 +105,7 @@ fn validate_type(secret: &Value, kind: &str) -> Vec<FieldError> {
     };
     match kind {
         SERVICE_ACCOUNT_TOKEN => {
-            let name = Meta::of(secret)
+            let name = Meta::new(secret)
                 .annotation(SERVICE_ACCOUNT_NAME)
                 .unwrap_or_default();
             let path = format!("metadata.annotations[{SERVICE_ACCOUNT_NAME}]");

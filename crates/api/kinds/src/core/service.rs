@@ -11,7 +11,7 @@ mod warnings;
 
 use k8s_openapi::api::core::v1::{Service, ServicePort, ServiceSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::Given;
+use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_apimachinery::json::{decode, list, text};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -28,7 +28,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Proxy, Subresource::Status],
     columns: COLUMNS,
     selectable: &["spec.clusterIP", "spec.type"],
-    name_rule: names::label_1035,
+    name_rule: names::name_is_dns1035_label,
     create_on_update: true,
     returns_deleted: true,
     hooks: Hooks {
@@ -50,7 +50,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         },
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Service>()
+    ..BuiltIn::new::<Service>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -123,21 +123,21 @@ fn row(object: &Value, _: u64) -> Vec<Value> {
     };
     let cluster_ip = spec
         .cluster_ips
-        .given()
+        .or_empty()
         .first()
         .map_or("<none>", String::as_str);
     vec![
-        spec.type_.given().into(),
+        spec.type_.or_empty().into(),
         cluster_ip.into(),
         external_ip(object, &spec).into(),
-        ports(spec.ports.given()).into(),
+        ports(spec.ports.or_empty()).into(),
         print::labels(object.pointer("/spec/selector")).into(),
     ]
 }
 
 fn external_ip(object: &Value, spec: &ServiceSpec) -> String {
-    let external = spec.external_ips.given();
-    match spec.type_.given() {
+    let external = spec.external_ips.or_empty();
+    match spec.type_.or_empty() {
         "ClusterIP" | "NodePort" if external.is_empty() => "<none>".to_owned(),
         "ClusterIP" | "NodePort" => external.join(","),
         "LoadBalancer" => {
@@ -159,7 +159,7 @@ fn external_ip(object: &Value, spec: &ServiceSpec) -> String {
                 addresses.join(",")
             }
         }
-        "ExternalName" => spec.external_name.given().to_owned(),
+        "ExternalName" => spec.external_name.or_empty().to_owned(),
         _ => "<unknown>".to_owned(),
     }
 }
@@ -168,8 +168,8 @@ fn ports(ports: &[ServicePort]) -> String {
     let pieces: Vec<String> = ports
         .iter()
         .map(|port| match port.node_port.unwrap_or_default() {
-            0 => format!("{}/{}", port.port, port.protocol.given()),
-            node_port => format!("{}:{node_port}/{}", port.port, port.protocol.given()),
+            0 => format!("{}/{}", port.port, port.protocol.or_empty()),
+            node_port => format!("{}:{node_port}/{}", port.port, port.protocol.or_empty()),
         })
         .collect();
     if pieces.is_empty() {

@@ -27,7 +27,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ServiceAccount>()
+    ..BuiltIn::new::<ServiceAccount>()
 });
 
 /// Reduces each secret reference to its name, since it always refers to the ServiceAccount's namespace.
@@ -44,7 +44,7 @@ fn keep_secret_names(object: &mut Value) {
 /// Warns only when the deprecated annotation is added.
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
-    let has = |object: &Value| Meta::of(object).annotation(ENFORCE).is_some();
+    let has = |object: &Value| Meta::new(object).annotation(ENFORCE).is_some();
     if !has(new) || old.is_some_and(has) {
         return Vec::new();
     }

@@ -2,8 +2,8 @@
 
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration::v1::{APIService, APIServiceSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{into_object, list, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{list, object_mut, text};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::port_number;
@@ -24,7 +24,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     unconditional_update: false,
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column::text(
@@ -37,18 +37,18 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     name_rule: names::path_segment,
     hooks: Hooks {
         default: |service| {
-            let service = into_object(service)
+            let service = object_mut(service)
                 .get_mut("spec")
                 .and_then(|spec| spec.get_mut("service"));
             if let Some(reference) = service.and_then(Value::as_object_mut) {
-                kontiki_apimachinery::json::or_pointer(reference, "port", DEFAULT_PORT);
+                kontiki_apimachinery::json::default_if_null(reference, "port", DEFAULT_PORT);
             }
         },
         validate,
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<APIService>()
+    ..BuiltIn::new::<APIService>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -56,8 +56,8 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<APIServiceSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    let (group, version) = (spec.group.given(), spec.version.given());
-    let (name, required) = (Meta::of(new).name(), format!("{version}.{group}"));
+    let (group, version) = (spec.group.or_empty(), spec.version.or_empty());
+    let (name, required) = (Meta::new(new).name(), format!("{version}.{group}"));
     if name != required {
         let detail = format!("must be `spec.version+\".\"+spec.group`: {required:?}");
         errors.invalid(Path::root("metadata").child("name"), name, detail);
@@ -107,7 +107,7 @@ fn validate_service_and_tls(errors: &mut Errors, spec: &APIServiceSpec) {
     };
     let path = SPEC.child("service");
     for (field, value) in [("namespace", &service.namespace), ("name", &service.name)] {
-        if value.given().is_empty() {
+        if value.or_empty().is_empty() {
             errors.required(path.child(field), "");
         }
     }
@@ -124,8 +124,7 @@ fn validate_service_and_tls(errors: &mut Errors, spec: &APIServiceSpec) {
 }
 
 /// The `Available` condition.
-#[deprecated = "available=>available_condition later 592900050"]
-pub fn available(service: &Value) -> Option<&Value> {
+pub fn available_condition(service: &Value) -> Option<&Value> {
     list(service, "/status/conditions")
         .iter()
         .find(|condition| condition["type"] == "Available")
@@ -140,7 +139,7 @@ fn row(service: &Value, _: u64) -> Vec<Value> {
             text(reference, "/name")
         ),
     };
-    let available = match available(service) {
+    let available = match available_condition(service) {
         None => "Unknown".to_owned(),
         Some(condition) if condition["status"] == "True" => "True".to_owned(),
         Some(condition) => format!(

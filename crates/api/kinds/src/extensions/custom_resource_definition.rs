@@ -26,12 +26,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     unconditional_update: false,
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column::typed("Created At", "date", AGE_DESCRIPTION),
     ],
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default,
         prepare_create,
@@ -43,7 +43,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<CustomResourceDefinition>()
+    ..BuiltIn::new::<CustomResourceDefinition>()
 });
 
 fn storage_version(definition: &Value) -> Option<&str> {
@@ -118,7 +118,7 @@ fn prepare_status(new: &mut Value, _: &Value) {
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
-    let created = Meta::of(object).creation_timestamp();
+    let created = Meta::new(object).creation_timestamp();
     vec![created.into()]
 }
 

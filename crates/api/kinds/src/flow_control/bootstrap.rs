@@ -10,8 +10,7 @@ use serde_json::{Value, json};
 pub const EXEMPT: &str = "exempt";
 const CATCH_ALL: &str = "catch-all";
 /// The annotation of objects whose spec the server resets to the one defined here.
-#[deprecated = "AUTO_UPDATE=>AUTO_UPDATE_ANNOTATION later 592900047"]
-pub const AUTO_UPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
+pub const AUTO_UPDATE_ANNOTATION: &str = "apf.kubernetes.io/autoupdate-spec";
 
 const MANAGER: &str = "system:kube-controller-manager";
 const SCHEDULER: &str = "system:kube-scheduler";
@@ -19,11 +18,10 @@ const NODES: &str = "system:nodes";
 const ALL_USER_GROUPS: [&str; 2] = ["system:unauthenticated", "system:authenticated"];
 
 /// The name and spec of a FlowSchema or PriorityLevelConfiguration.
-#[deprecated = "Named=>NamedSpec later 1"]
-pub type Named = (&'static str, Value);
+pub type NamedSpec = (&'static str, Value);
 
 /// All priority levels, the mandatory ones first.
-pub fn priority_levels() -> Vec<Named> {
+pub fn priority_levels() -> Vec<NamedSpec> {
     let exempt = json!({
         "type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0},
     });
@@ -53,7 +51,7 @@ fn queuing(shares: i32, lendable_percent: i32, queues: i32, hand_size: i32) -> V
 }
 
 /// All flow schemas, the mandatory ones first.
-pub fn flow_schemas() -> Vec<Named> {
+pub fn flow_schemas() -> Vec<NamedSpec> {
     let mut schemas = vec![
         schema(
             EXEMPT,
@@ -76,7 +74,7 @@ pub fn flow_schemas() -> Vec<Named> {
     schemas
 }
 
-fn node_and_probe_schemas() -> [Named; 3] {
+fn node_and_probe_schemas() -> [NamedSpec; 3] {
     let leases = rule(&["*"], "coordination.k8s.io", &["leases"], false);
     let nodes = rule(&["*"], "", &["nodes", "nodes/status"], true);
     let probes = json!([{"verbs": ["get"], "nonResourceURLs": ["/healthz", "/readyz", "/livez"]}]);
@@ -105,7 +103,7 @@ fn node_and_probe_schemas() -> [Named; 3] {
     ]
 }
 
-fn leader_election_schemas() -> [Named; 3] {
+fn leader_election_schemas() -> [NamedSpec; 3] {
     const VERBS: [&str; 3] = ["get", "create", "update"];
     let leases = rule(&VERBS, "coordination.k8s.io", &["leases"], false);
     let leaders = concat(users(&[MANAGER, SCHEDULER]), accounts(&["*"]));
@@ -142,7 +140,7 @@ fn leader_election_schemas() -> [Named; 3] {
     ]
 }
 
-fn workload_schemas() -> [Named; 5] {
+fn workload_schemas() -> [NamedSpec; 5] {
     let high = |name, precedence, subjects| {
         let rules = match_all(subjects);
         schema(name, "workload-high", precedence, "ByNamespace", rules)
@@ -174,7 +172,7 @@ fn schema(
     precedence: i32,
     distinguisher: &str,
     rules: Value,
-) -> Named {
+) -> NamedSpec {
     let mut spec = json!({
         "priorityLevelConfiguration": {"name": level},
         "matchingPrecedence": precedence,
@@ -231,7 +229,7 @@ fn match_all(subjects: Value) -> Value {
     })
 }
 
-fn mandatory(name: &str, all: fn() -> Vec<Named>) -> Option<Value> {
+fn mandatory(name: &str, all: fn() -> Vec<NamedSpec>) -> Option<Value> {
     if !matches!(name, EXEMPT | CATCH_ALL) {
         return None;
     }

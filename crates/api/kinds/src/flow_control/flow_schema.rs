@@ -7,8 +7,10 @@ use k8s_openapi::api::flowcontrol::v1::{
     ServiceAccountSubject, Subject,
 };
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{ensure, int, into_object, list, or_zero, same, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::json::{
+    default_if_zero, ensure_object, int, list, object_mut, semantic_eq, text,
+};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -37,7 +39,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "flowschema",
     namespaced: false,
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column::text(
@@ -58,28 +60,28 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             "references a broken or non-existent PriorityLevelConfiguration",
         ),
     ],
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default: |schema| {
-            let spec = ensure(into_object(schema), "spec");
-            or_zero(spec, "matchingPrecedence", DEFAULT_PRECEDENCE);
+            let spec = ensure_object(object_mut(schema), "spec");
+            default_if_zero(spec, "matchingPrecedence", DEFAULT_PRECEDENCE);
         },
         validate,
         validate_status,
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<FlowSchema>()
+    ..BuiltIn::new::<FlowSchema>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let name = Meta::of(new).name();
+    let name = Meta::new(new).name();
     if let Some(spec) = decode_new(&mut errors, new, old, "/spec") {
         validate_spec(&mut errors, name, &spec);
     }
     if let Some(fixed) = bootstrap::mandatory_flow_schema(name)
-        && !same(&fixed, &new["spec"])
+        && !semantic_eq(&fixed, &new["spec"])
     {
         let detail = format!("spec of '{name}' must equal the fixed value");
         errors.invalid(SPEC, new["spec"].clone(), detail);
@@ -116,7 +118,7 @@ fn validate_spec(errors: &mut Errors, name: &str, spec: &FlowSchemaSpec) {
     } else {
         errors.check(path, level, names::dns1123_subdomain);
     }
-    for (path, rule) in SPEC.child("rules").items(spec.rules.given()) {
+    for (path, rule) in SPEC.child("rules").items(spec.rules.or_empty()) {
         validate_policy_rule(errors, &path, rule);
     }
 }
@@ -129,7 +131,10 @@ fn validate_policy_rule(errors: &mut Errors, path: &Path<'_>, rule: &PolicyRules
     for (i, item) in rule.subjects.iter().enumerate() {
         validate_subject(errors, &subjects_path.index(i), item);
     }
-    let (resources, non_resources) = (rule.resource_rules.given(), rule.non_resource_rules.given());
+    let (resources, non_resources) = (
+        rule.resource_rules.or_empty(),
+        rule.non_resource_rules.or_empty(),
+    );
     if resources.is_empty() && non_resources.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.required(*path, detail);
@@ -236,7 +241,7 @@ fn validate_resource_rule(errors: &mut Errors, path: &Path<'_>, rule: &ResourceP
         validate_wildcard_alone(errors, path.child(field), items, plural);
     }
     let namespaces_path = path.child("namespaces");
-    let namespaces = rule.namespaces.given();
+    let namespaces = rule.namespaces.or_empty();
     if namespaces.is_empty() && rule.cluster_scope != Some(true) {
         let detail =
             "resource rules that are not cluster scoped must supply at least one namespace";

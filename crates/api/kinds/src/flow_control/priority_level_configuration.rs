@@ -6,7 +6,9 @@ use k8s_openapi::api::flowcontrol::v1::{
 };
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{child, ensure, into_object, or_pointer, or_zero, same, text};
+use kontiki_apimachinery::json::{
+    child_mut, default_if_null, default_if_zero, ensure_object, object_mut, semantic_eq, text,
+};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
@@ -24,7 +26,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "prioritylevelconfiguration",
     namespaced: false,
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column::text(
@@ -50,7 +52,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default,
         validate,
@@ -58,34 +60,34 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<PriorityLevelConfiguration>()
+    ..BuiltIn::new::<PriorityLevelConfiguration>()
 });
 
 fn default(level: &mut Value) {
-    let spec = ensure(into_object(level), "spec");
+    let spec = ensure_object(object_mut(level), "spec");
     if spec.get("type").and_then(Value::as_str) == Some("Exempt") {
-        ensure(spec, "exempt");
+        ensure_object(spec, "exempt");
     }
-    if let Some(exempt) = child(spec, "exempt") {
-        or_pointer(exempt, "nominalConcurrencyShares", 0);
-        or_pointer(exempt, "lendablePercent", 0);
+    if let Some(exempt) = child_mut(spec, "exempt") {
+        default_if_null(exempt, "nominalConcurrencyShares", 0);
+        default_if_null(exempt, "lendablePercent", 0);
     }
-    let Some(limited) = child(spec, "limited") else {
+    let Some(limited) = child_mut(spec, "limited") else {
         return;
     };
-    or_pointer(limited, "nominalConcurrencyShares", 30);
-    or_pointer(limited, "lendablePercent", 0);
-    let response = child(limited, "limitResponse");
-    if let Some(queuing) = response.and_then(|response| child(response, "queuing")) {
-        or_zero(queuing, "handSize", 8);
-        or_zero(queuing, "queues", 64);
-        or_zero(queuing, "queueLengthLimit", 50);
+    default_if_null(limited, "nominalConcurrencyShares", 30);
+    default_if_null(limited, "lendablePercent", 0);
+    let response = child_mut(limited, "limitResponse");
+    if let Some(queuing) = response.and_then(|response| child_mut(response, "queuing")) {
+        default_if_zero(queuing, "handSize", 8);
+        default_if_zero(queuing, "queues", 64);
+        default_if_zero(queuing, "queueLengthLimit", 50);
     }
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    let name = Meta::of(new).name();
+    let name = Meta::new(new).name();
     let Some(spec) = decode_new::<PriorityLevelConfigurationSpec>(&mut errors, new, old, "/spec")
     else {
         return errors.0;
@@ -137,7 +139,7 @@ fn validate_mandatory_spec(errors: &mut Errors, name: &str, new: &Value) {
         detail =
             format!("spec of '{name}' except the 'spec.exempt' field must equal the fixed value");
     }
-    if !same(&specified, &fixed) {
+    if !semantic_eq(&specified, &fixed) {
         errors.invalid(SPEC, new["spec"].clone(), detail);
     }
 }

@@ -44,8 +44,8 @@ impl Resource for NodeMetrics {
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     singular: "nodemetrics",
-    observed: true,
-    ..BuiltIn::of::<NodeMetrics>()
+    is_virtual: true,
+    ..BuiltIn::new::<NodeMetrics>()
 });
 
 /// Formats CPU and memory usage as upstream does.

@@ -53,6 +53,6 @@ impl Resource for PodMetrics {
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "podmetrics",
-    observed: true,
-    ..BuiltIn::of::<PodMetrics>()
+    is_virtual: true,
+    ..BuiltIn::new::<PodMetrics>()
 });

@@ -36,7 +36,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     create_on_update: true,
     hooks: Hooks {
         default,
@@ -44,7 +44,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<EndpointSlice>()
+    ..BuiltIn::new::<EndpointSlice>()
 });
 
 fn default(object: &mut Value) {

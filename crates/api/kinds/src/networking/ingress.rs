@@ -3,12 +3,12 @@
 mod validate;
 
 use k8s_openapi::api::networking::v1::{Ingress, IngressLoadBalancerStatus};
-use kontiki_apimachinery::field_path::Given;
+use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_apimachinery::ip;
-use kontiki_apimachinery::json::{decode, ensure, into_object, list, same, text};
+use kontiki_apimachinery::json::{decode, ensure_object, list, object_mut, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::INGRESS_CLASSES;
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
@@ -43,11 +43,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::text("Ports", "Ports of TLS configurations that open"),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         admit,
         prepare_create: |ingress| {
-            into_object(ingress).insert("status".to_owned(), json!({"loadBalancer": {}}));
+            object_mut(ingress).insert("status".to_owned(), json!({"loadBalancer": {}}));
         },
         validate: validate::validate,
         validate_status: validate::validate_status,
@@ -55,13 +55,17 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Ingress>()
+    ..BuiltIn::new::<Ingress>()
 });
 
 /// Assigns the default IngressClass to a new Ingress without a class. Of several defaults the newest wins, then the first by
 /// name.
-fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Result<(), Denied> {
-    let has_class = Meta::of(new).annotation(CLASS_ANNOTATION).is_some()
+fn admit(
+    new: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
+    let has_class = Meta::new(new).annotation(CLASS_ANNOTATION).is_some()
         || !new["spec"]["ingressClassName"].is_null();
     if old.is_some() || has_class {
         return Ok(());
@@ -69,33 +73,36 @@ fn admit(new: &mut Value, old: Option<&Value>, admission: &Admission<'_>) -> Res
     let classes = admission.objects.list(INGRESS_CLASSES);
     let defaults = classes.iter().filter(|class| is_default(class));
     let recency = |class: &&std::sync::Arc<Value>| {
-        let meta = Meta::of(class);
+        let meta = Meta::new(class);
         (
             meta.creation_timestamp().to_owned(),
             std::cmp::Reverse(meta.name().to_owned()),
         )
     };
     if let Some(class) = defaults.max_by_key(recency) {
-        let spec = ensure(into_object(new), "spec");
-        spec.insert("ingressClassName".to_owned(), Meta::of(class).name().into());
+        let spec = ensure_object(object_mut(new), "spec");
+        spec.insert(
+            "ingressClassName".to_owned(),
+            Meta::new(class).name().into(),
+        );
     }
     Ok(())
 }
 
 fn is_default(class: &Value) -> bool {
-    Meta::of(class).annotation(DEFAULT_CLASS_ANNOTATION) == Some("true")
+    Meta::new(class).annotation(DEFAULT_CLASS_ANNOTATION) == Some("true")
 }
 
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let Some(old) = old else {
         let classless = text(new, "/spec/ingressClassName").is_empty();
-        let annotated = Meta::of(new).annotation(CLASS_ANNOTATION).is_some();
+        let annotated = Meta::new(new).annotation(CLASS_ANNOTATION).is_some();
         let warning = format!(
             "annotation \"{CLASS_ANNOTATION}\" is deprecated, please use 'spec.ingressClassName' instead"
         );
         return Vec::from_iter((annotated && classless).then_some(warning));
     };
-    if same(&new["status"], &old["status"]) {
+    if semantic_eq(&new["status"], &old["status"]) {
         return Vec::new();
     }
     list(new, "/status/loadBalancer/ingress")
@@ -141,10 +148,10 @@ fn hosts(rules: &[Value]) -> String {
 fn addresses(status: &IngressLoadBalancerStatus) -> String {
     let mut shown: Vec<&str> = status
         .ingress
-        .given()
+        .or_empty()
         .iter()
-        .map(|point| match point.ip.given() {
-            "" => point.hostname.given(),
+        .map(|point| match point.ip.or_empty() {
+            "" => point.hostname.or_empty(),
             ip => ip,
         })
         .filter(|address| !address.is_empty())

@@ -2,10 +2,10 @@
 
 use k8s_openapi::api::networking::v1::{IngressClass, IngressClassParametersReference};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, decode, into_object, or_pointer, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{child_mut, decode, default_if_null, object_mut, text};
 use kontiki_apimachinery::names;
-use kontiki_apimachinery::names::{domain_prefixed_path, required_segment};
+use kontiki_apimachinery::names::{validate_domain_prefixed_path, validate_required_segment};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
@@ -28,20 +28,20 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default,
         validate,
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<IngressClass>()
+    ..BuiltIn::new::<IngressClass>()
 });
 
 fn default(class: &mut Value) {
-    let spec = child(into_object(class), "spec");
-    if let Some(parameters) = spec.and_then(|spec| child(spec, "parameters")) {
-        or_pointer(parameters, "scope", "Cluster");
+    let spec = child_mut(object_mut(class), "spec");
+    if let Some(parameters) = spec.and_then(|spec| child_mut(spec, "parameters")) {
+        default_if_null(parameters, "scope", "Cluster");
     }
 }
 
@@ -58,7 +58,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         if controller.len() > MAX_CONTROLLER_BYTES {
             errors.too_long(path, MAX_CONTROLLER_BYTES);
         }
-        domain_prefixed_path(&mut errors, path, controller);
+        validate_domain_prefixed_path(&mut errors, path, controller);
     }
     if let Some(Some(reference)) = decode_new(&mut errors, new, old, "/spec/parameters") {
         validate_parameters(&mut errors, &SPEC.child("parameters"), &reference);
@@ -75,7 +75,7 @@ fn validate_parameters(
         errors.check(path.child("apiGroup"), group, names::dns1123_subdomain);
     }
     for (field, value) in [("kind", &parameters.kind), ("name", &parameters.name)] {
-        required_segment(errors, path.child(field), value);
+        validate_required_segment(errors, path.child(field), value);
     }
     let namespace_path = path.child("namespace");
     match (parameters.scope.as_deref(), parameters.namespace.as_deref()) {
@@ -102,7 +102,7 @@ fn row(class: &Value, _: u64) -> Vec<Value> {
     ) {
         Err(_) => return invalid_row(&KIND),
         Ok(None) => "<none>".to_owned(),
-        Ok(Some(parameters)) => match parameters.api_group.given() {
+        Ok(Some(parameters)) => match parameters.api_group.or_empty() {
             "" => format!("{}/{}", parameters.kind, parameters.name),
             group => format!("{}.{group}/{}", parameters.kind, parameters.name),
         },

@@ -2,9 +2,9 @@
 
 use k8s_openapi::api::networking::v1::{IPAddress, ParentReference};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::decode;
-use kontiki_apimachinery::names::required_segment;
+use kontiki_apimachinery::names::validate_required_segment;
 use kontiki_apimachinery::{ip, names};
 use kontiki_base::status::qualified;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
@@ -24,13 +24,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
              object.",
         ),
     ],
-    name_rule: |name, _| ip::strict_messages(name),
+    name_rule: |name, _| ip::validate_strict(name),
     hooks: Hooks {
         validate,
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<IPAddress>()
+    ..BuiltIn::new::<IPAddress>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -48,11 +48,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_reference(errors: &mut Errors, path: &Path<'_>, parent: &ParentReference) {
-    let group = parent.group.given();
+    let group = parent.group.or_empty();
     errors.check_if_set(path.child("group"), group, names::dns1123_subdomain);
-    required_segment(errors, path.child("resource"), &parent.resource);
-    required_segment(errors, path.child("name"), &parent.name);
-    let namespace = parent.namespace.given();
+    validate_required_segment(errors, path.child("resource"), &parent.resource);
+    validate_required_segment(errors, path.child("name"), &parent.name);
+    let namespace = parent.namespace.or_empty();
     let path = path.child("namespace");
     errors.invalid_each(path, namespace, names::path_segment(namespace, false));
 }
@@ -64,8 +64,8 @@ fn row(address: &Value, _: u64) -> Vec<Value> {
     let Some(parent) = parent else {
         return vec!["<none>".into()];
     };
-    let mut shown = qualified(parent.group.given(), &parent.resource).to_lowercase();
-    for part in [parent.namespace.given(), &parent.name] {
+    let mut shown = qualified(parent.group.or_empty(), &parent.resource).to_lowercase();
+    for part in [parent.namespace.or_empty(), &parent.name] {
         if !part.is_empty() {
             shown = format!("{shown}/{part}");
         }

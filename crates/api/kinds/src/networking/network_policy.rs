@@ -7,9 +7,11 @@ use k8s_openapi::api::networking::v1::{
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::ip::Cidr;
-use kontiki_apimachinery::json::{decode, each, ensure, into_object, list, or_pointer, text};
+use kontiki_apimachinery::json::{
+    decode, default_if_null, ensure_object, items_mut, list, object_mut, text,
+};
 use kontiki_apimachinery::{ip, label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::{Value, json};
@@ -32,7 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
-    counts_generation: true,
+    has_generation: true,
     hooks: Hooks {
         default,
         validate,
@@ -40,15 +42,15 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<NetworkPolicy>()
+    ..BuiltIn::new::<NetworkPolicy>()
 });
 
 fn default(policy: &mut Value) {
-    let spec = ensure(into_object(policy), "spec");
+    let spec = ensure_object(object_mut(policy), "spec");
     for (rules, _) in DIRECTIONS {
-        for rule in each(spec, rules) {
-            for port in each(rule, "ports") {
-                or_pointer(port, "protocol", "TCP");
+        for rule in items_mut(spec, rules) {
+            for port in items_mut(rule, "ports") {
+                default_if_null(port, "protocol", "TCP");
             }
         }
     }
@@ -60,7 +62,7 @@ fn default(policy: &mut Value) {
         };
         spec.insert("policyTypes".to_owned(), types);
     }
-    ensure(spec, "podSelector");
+    ensure_object(spec, "podSelector");
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -72,23 +74,28 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let old_cidrs: BTreeSet<&str> = old.into_iter().flat_map(cidrs).collect();
     let selector = spec.pod_selector.as_ref();
     label_selector::validate(&mut errors, &SPEC.child("podSelector"), selector);
-    for (path, rule) in SPEC.child("ingress").items(spec.ingress.given()) {
-        validate_ports(&mut errors, &path.child("ports"), rule.ports.given());
-        let peers = rule.from.given();
+    for (path, rule) in SPEC.child("ingress").items(spec.ingress.or_empty()) {
+        validate_ports(&mut errors, &path.child("ports"), rule.ports.or_empty());
+        let peers = rule.from.or_empty();
         validate_peers(&mut errors, &path.child("from"), peers, &old_cidrs);
     }
-    for (path, rule) in SPEC.child("egress").items(spec.egress.given()) {
-        validate_ports(&mut errors, &path.child("ports"), rule.ports.given());
-        validate_peers(&mut errors, &path.child("to"), rule.to.given(), &old_cidrs);
+    for (path, rule) in SPEC.child("egress").items(spec.egress.or_empty()) {
+        validate_ports(&mut errors, &path.child("ports"), rule.ports.or_empty());
+        validate_peers(
+            &mut errors,
+            &path.child("to"),
+            rule.to.or_empty(),
+            &old_cidrs,
+        );
     }
-    let types = spec.policy_types.given();
+    let types = spec.policy_types.or_empty();
     let path = SPEC.child("policyTypes");
     if types.len() > TYPES.len() {
         errors.invalid(path, types, "may not specify more than two policyTypes");
         return errors.0;
     }
     for (i, kind) in types.iter().enumerate() {
-        errors.one_of_if(path.index(i), Some(kind), TYPES);
+        errors.one_of_if_set(path.index(i), Some(kind), TYPES);
     }
     errors.0
 }
@@ -124,7 +131,7 @@ fn ip_blocks(policy: &Value) -> impl Iterator<Item = (String, &Value)> {
 
 fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[NetworkPolicyPort]) {
     for (path, port) in path.items(ports) {
-        errors.one_of_if(path.child("protocol"), port.protocol.as_deref(), PROTOCOLS);
+        errors.one_of_if_set(path.child("protocol"), port.protocol.as_deref(), PROTOCOLS);
         let (port_path, end_path) = (path.child("port"), path.child("endPort"));
         match (&port.port, port.end_port) {
             (Some(IntOrString::Int(number)), end) => {
@@ -183,7 +190,7 @@ fn validate_ip_block(
         if old_cidrs.contains(text) {
             Cidr::parse(text)
         } else {
-            ip::legacy_cidr(errors, path, text)
+            ip::validate_legacy_cidr(errors, path, text)
         }
     };
     let cidr_path = path.child("cidr");
@@ -193,7 +200,7 @@ fn validate_ip_block(
     let Some(cidr) = network(errors, cidr_path, &block.cidr) else {
         return;
     };
-    for (path, text) in path.child("except").items(block.except.given()) {
+    for (path, text) in path.child("except").items(block.except.or_empty()) {
         let Some(except_cidr) = network(errors, path, text) else {
             continue;
         };
@@ -225,7 +232,7 @@ fn row(policy: &Value, _: u64) -> Vec<Value> {
     let Ok(selector) = decode(policy.pointer("/spec/podSelector")) else {
         return invalid_row(&KIND);
     };
-    vec![label_selector::cell(Some(&selector)).into()]
+    vec![label_selector::format(Some(&selector)).into()]
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::networking::v1::{ServiceCIDR, ServiceCIDRSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::ip::Cidr;
 use kontiki_apimachinery::json::decode;
@@ -16,7 +16,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "servicecidr",
     namespaced: false,
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column::text(
@@ -32,7 +32,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ServiceCIDR>()
+    ..BuiltIn::new::<ServiceCIDR>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -76,7 +76,7 @@ fn validate_cidrs(errors: &mut Errors, networks: &[String]) {
         }
     }
     for (i, network) in networks.iter().enumerate() {
-        errors.check(path.index(i), network, ip::strict_cidr_messages);
+        errors.check(path.index(i), network, ip::validate_strict_cidr);
     }
     if let [one, other] = networks
         && let (Some(one), Some(other)) = (Cidr::parse(one), Cidr::parse(other))
@@ -91,7 +91,7 @@ fn row(cidr: &Value, _: u64) -> Vec<Value> {
     let Ok(spec) = decode::<ServiceCIDRSpec>(cidr.get("spec")) else {
         return invalid_row(&KIND);
     };
-    vec![spec.cidrs.given().join(",").into()]
+    vec![spec.cidrs.or_empty().join(",").into()]
 }
 
 #[cfg(test)]

@@ -27,7 +27,7 @@ pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {
         paths.insert(collection, item);
         return;
     }
-    if kind.is_observed() {
+    if kind.is_virtual() {
         let read = Operation::new(kind, "read", "get", "").returns(&definition);
         let (list, read) = (list(kind, &definition, "").build(), read.build());
         let parameters = |with_name| common_parameters(kind, with_name);
@@ -45,7 +45,7 @@ pub(super) fn add(kind: &Kind, paths: &mut Map<String, Value>) {
         paths.insert(format!("{root}/{}", kind.plural()), json!({"get": list}));
     }
     for subresource in kind.subresources() {
-        if subresource.connects() {
+        if subresource.is_connect() {
             connect::add(kind, &object, *subresource, paths);
             continue;
         }

@@ -49,7 +49,7 @@ pub(super) fn subresource_definition(
     definition: &str,
     subresource: Subresource,
 ) -> String {
-    debug_assert!(kind.has(subresource));
+    debug_assert!(kind.has_subresource(subresource));
     match subresource {
         Subresource::Scale => definition_of::<Scale>(),
         Subresource::Binding => definition_of::<Binding>(),

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{AppArmorProfile, PodSpec};
 use kontiki_apimachinery::field_error::go_quote;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{child, decode, each, ensure, find, into_object};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{child_mut, decode, ensure_object, find, items_mut, object_mut};
 use serde_json::{Value, json};
 
 /// The annotation of mirror pods, which represent a node's static pods.
@@ -21,7 +21,7 @@ pub type Annotations = BTreeMap<String, String>;
 pub fn validate(errors: &mut Errors, path: &Path<'_>, annotations: &Annotations, spec: &PodSpec) {
     let containers = LazyCell::new(|| container_names(spec));
     for (key, value) in annotations {
-        if key == MIRROR_ANNOTATION && spec.node_name.given().is_empty() {
+        if key == MIRROR_ANNOTATION && spec.node_name.or_empty().is_empty() {
             let detail = "must set spec.nodeName if mirror pod annotation is set";
             errors.invalid(path.key(key), value.as_str(), detail);
         } else if key == DELETION_COST && !is_valid_deletion_cost(value) {
@@ -74,9 +74,9 @@ fn container_names(spec: &PodSpec) -> BTreeSet<&str> {
     let names = spec
         .containers
         .iter()
-        .chain(spec.init_containers.given())
+        .chain(spec.init_containers.or_empty())
         .map(|container| container.name.as_str());
-    let ephemeral = spec.ephemeral_containers.given().iter();
+    let ephemeral = spec.ephemeral_containers.or_empty().iter();
     names
         .chain(ephemeral.map(|container| container.name.as_str()))
         .collect()
@@ -99,7 +99,7 @@ pub fn validate_app_armor_matches_fields(
         .as_ref()
         .and_then(|context| context.app_armor_profile.as_ref());
     for (list, containers) in [
-        ("initContainers", spec.init_containers.given()),
+        ("initContainers", spec.init_containers.or_empty()),
         ("containers", &spec.containers),
     ] {
         for (path, container) in path.child(list).items(containers) {
@@ -176,10 +176,10 @@ pub fn copy_app_armor_to_fields(pod: &mut Value) {
         // Validation rejects the pod.
         return;
     };
-    let spec = ensure(into_object(pod), "spec");
+    let spec = ensure_object(object_mut(pod), "spec");
     for list in ["initContainers", "containers"] {
-        for container in each(spec, list) {
-            let container_profile = child(container, "securityContext")
+        for container in items_mut(spec, list) {
+            let container_profile = child_mut(container, "securityContext")
                 .and_then(|context| context.get("appArmorProfile"))
                 .is_some_and(|profile| !profile.is_null());
             let name = container.get("name").and_then(Value::as_str);
@@ -191,7 +191,7 @@ pub fn copy_app_armor_to_fields(pod: &mut Value) {
             if let Some(profile) = profile
                 .filter(|profile| !container_profile && Some(profile) != pod_profile.as_ref())
             {
-                let context = ensure(container, "securityContext");
+                let context = ensure_object(container, "securityContext");
                 context.insert("appArmorProfile".to_owned(), json!(profile));
             }
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, ContainerPort, ContainerResizePolicy, PodSpec};
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
@@ -57,8 +57,8 @@ fn validate_regular_containers(errors: &mut Errors, path: &Path<'_>, pod_context
 fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Container) {
     let policy = container.restart_policy.as_deref();
     let supported = &["Always", "Never", "OnFailure"];
-    errors.one_of_if(path.child("restartPolicy"), policy, supported);
-    let rules = container.restart_policy_rules.given();
+    errors.one_of_if_set(path.child("restartPolicy"), policy, supported);
+    let rules = container.restart_policy_rules.or_empty();
     let rules_path = path.child("restartPolicyRules");
     if !rules.is_empty() && policy.is_none() {
         let detail = "must specify restartPolicy when restart rules are used";
@@ -75,9 +75,9 @@ fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Con
         };
         let supported = &["In", "NotIn"];
         errors.one_of(path.child("exitCodes.operator"), &codes.operator, supported);
-        if codes.values.given().len() > 255 {
+        if codes.values.or_empty().len() > 255 {
             let path = path.child("exitCodes.values");
-            errors.too_many(path, codes.values.given().len(), 255);
+            errors.too_many(path, codes.values.or_empty().len(), 255);
         }
     }
 }
@@ -89,9 +89,9 @@ fn validate_init_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &
         .iter()
         .map(|container| container.name.as_str())
         .collect();
-    for (item_path, container) in path.items(pod_context.spec.init_containers.given()) {
+    for (item_path, container) in path.items(pod_context.spec.init_containers.or_empty()) {
         validate_container(errors, &item_path, container, pod_context);
-        let rules = container.restart_policy_rules.given();
+        let rules = container.restart_policy_rules.or_empty();
         if is_sidecar(container) && !rules.is_empty() {
             let detail =
                 "restartPolicyRules are not allowed for init containers with restart policy Always";
@@ -129,17 +129,17 @@ fn validate_ephemeral_containers(
     pod_context: &PodContext<'_>,
 ) {
     let spec = pod_context.spec;
-    if spec.ephemeral_containers.given().is_empty() {
+    if spec.ephemeral_containers.or_empty().is_empty() {
         return;
     }
     let other_names: BTreeSet<&str> = spec
         .containers
         .iter()
-        .chain(spec.init_containers.given())
+        .chain(spec.init_containers.or_empty())
         .map(|container| container.name.as_str())
         .collect();
     let mut all_names = other_names.clone();
-    for (i, container) in spec.ephemeral_containers.given().iter().enumerate() {
+    for (i, container) in spec.ephemeral_containers.or_empty().iter().enumerate() {
         let path = path.index(i);
         // An ephemeral container is a container with one more field, which decoding drops.
         let Some(as_container) = decode_field::<Container>(errors, path, &to_value(container))
@@ -147,16 +147,16 @@ fn validate_ephemeral_containers(
             continue;
         };
         validate_container(errors, &path, &as_container, pod_context);
-        validate_image_whitespace(errors, &path, container.image.given());
+        validate_image_whitespace(errors, &path, container.image.or_empty());
         if !all_names.insert(&container.name) {
             errors.duplicate(path.child("name"), container.name.as_str());
         }
-        let target = container.target_container_name.given();
+        let target = container.target_container_name.or_empty();
         if !target.is_empty() && !other_names.contains(target) {
             errors.not_found(path.child("targetContainerName"), target);
         }
         for (name, is_set) in [
-            ("ports", !container.ports.given().is_empty()),
+            ("ports", !container.ports.or_empty().is_empty()),
             (
                 "resources",
                 as_container
@@ -167,19 +167,22 @@ fn validate_ephemeral_containers(
             ("readinessProbe", container.readiness_probe.is_some()),
             ("startupProbe", container.startup_probe.is_some()),
             ("lifecycle", container.lifecycle.is_some()),
-            ("resizePolicy", !container.resize_policy.given().is_empty()),
+            (
+                "resizePolicy",
+                !container.resize_policy.or_empty().is_empty(),
+            ),
             ("restartPolicy", container.restart_policy.is_some()),
         ] {
             if is_set {
                 errors.forbidden(path.child(name), FORBIDDEN_FOR_EPHEMERAL);
             }
         }
-        for (i, mount) in container.volume_mounts.given().iter().enumerate() {
+        for (i, mount) in container.volume_mounts.or_empty().iter().enumerate() {
             let path = path.child("volumeMounts");
-            if !mount.sub_path.given().is_empty() {
+            if !mount.sub_path.or_empty().is_empty() {
                 errors.forbidden(path.index(i).child("subPath"), FORBIDDEN_FOR_EPHEMERAL);
             }
-            if !mount.sub_path_expr.given().is_empty() {
+            if !mount.sub_path_expr.or_empty().is_empty() {
                 errors.forbidden(path.index(i).child("subPathExpr"), FORBIDDEN_FOR_EPHEMERAL);
             }
         }
@@ -193,20 +196,20 @@ fn validate_container(
     pod_context: &PodContext<'_>,
 ) {
     errors.check_required(path.child("name"), &container.name, names::dns1123_label);
-    if container.image.given().is_empty() {
+    if container.image.or_empty().is_empty() {
         errors.required(path.child("image"), "");
     }
     errors.one_of(
         path.child("terminationMessagePolicy"),
-        container.termination_message_policy.given(),
+        container.termination_message_policy.or_empty(),
         &["File", "FallbackToLogsOnError"],
     );
-    validate_ports(errors, &path.child("ports"), container.ports.given());
+    validate_ports(errors, &path.child("ports"), container.ports.or_empty());
     env::validate(errors, path, container, &pod_context.volumes);
     mounts::validate(errors, path, container, &pod_context.volumes);
     errors.one_of(
         path.child("imagePullPolicy"),
-        container.image_pull_policy.given(),
+        container.image_pull_policy.or_empty(),
         &["Always", "IfNotPresent", "Never"],
     );
     if let Some(requirements) = &container.resources {
@@ -217,7 +220,7 @@ fn validate_container(
             &pod_context.claims,
         );
     }
-    let policies = container.resize_policy.given();
+    let policies = container.resize_policy.or_empty();
     validate_resize_policy(
         errors,
         &path.child("resizePolicy"),
@@ -241,7 +244,7 @@ pub fn validate_image_whitespace(errors: &mut Errors, path: &Path<'_>, image: &s
 fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[ContainerPort]) {
     let mut seen = BTreeSet::new();
     for (path, port) in path.items(ports) {
-        let name = port.name.given();
+        let name = port.name.or_empty();
         if !name.is_empty() {
             let messages = names::port_name(name);
             if messages.is_empty() && !seen.insert(name) {
@@ -257,7 +260,7 @@ fn validate_ports(errors: &mut Errors, path: &Path<'_>, ports: &[ContainerPort])
         if let Some(host_port) = port.host_port.filter(|port| *port != 0) {
             errors.port_number(path.child("hostPort"), host_port);
         }
-        let protocol = port.protocol.given();
+        let protocol = port.protocol.or_empty();
         errors.one_of(path.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
     }
 }
@@ -269,14 +272,14 @@ fn validate_host_port_conflicts<'a>(
 ) {
     let mut seen = BTreeSet::new();
     for (i, container) in containers {
-        for (j, port) in container.ports.given().iter().enumerate() {
+        for (j, port) in container.ports.or_empty().iter().enumerate() {
             let Some(host_port) = port.host_port.filter(|port| *port != 0) else {
                 continue;
             };
             let key = format!(
                 "{}/{}/{host_port}",
-                port.protocol.given(),
-                port.host_ip.given()
+                port.protocol.or_empty(),
+                port.host_ip.or_empty()
             );
             if seen.contains(&key) {
                 let path = path.index(i);
@@ -303,7 +306,7 @@ fn validate_resize_policy(
         errors.one_of(*path, &policy.resource_name, &["cpu", "memory"]);
         let supported = &["NotRequired", "RestartContainer"];
         errors.one_of(*path, &policy.restart_policy, supported);
-        if spec.restart_policy.given() == "Never" && policy.restart_policy != "NotRequired" {
+        if spec.restart_policy.or_empty() == "Never" && policy.restart_policy != "NotRequired" {
             let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
             errors.invalid(*path, policy.restart_policy.as_str(), detail);
         }

@@ -1,6 +1,8 @@
 //! Defaults of volumes: file modes, types, and the volume source if none is specified.
 
-use kontiki_apimachinery::json::{Fields, child, each, ensure, or, or_pointer, unset};
+use kontiki_apimachinery::json::{
+    Fields, child_mut, default_if_empty, default_if_null, ensure_object, is_unset, items_mut,
+};
 use kontiki_apimachinery::pod::image::pull_policy;
 use serde_json::{Value, json};
 
@@ -15,21 +17,21 @@ pub fn default_volume(volume: &mut Fields) {
         volume.insert("emptyDir".to_owned(), json!({}));
     }
     for source in ["secret", "configMap", "downwardAPI", "projected"] {
-        if let Some(source) = child(volume, source) {
-            or_pointer(source, "defaultMode", DEFAULT_MODE);
+        if let Some(source) = child_mut(volume, source) {
+            default_if_null(source, "defaultMode", DEFAULT_MODE);
         }
     }
-    if let Some(downward) = child(volume, "downwardAPI") {
-        each(downward, "items").for_each(default_downward_item);
+    if let Some(downward) = child_mut(volume, "downwardAPI") {
+        items_mut(downward, "items").for_each(default_downward_item);
     }
-    if let Some(projected) = child(volume, "projected") {
-        each(projected, "sources").for_each(default_projection);
+    if let Some(projected) = child_mut(volume, "projected") {
+        items_mut(projected, "sources").for_each(default_projection);
     }
-    if let Some(host_path) = child(volume, "hostPath") {
-        or_pointer(host_path, "type", "");
+    if let Some(host_path) = child_mut(volume, "hostPath") {
+        default_if_null(host_path, "type", "");
     }
-    if let Some(image) = child(volume, "image")
-        && unset(image, "pullPolicy")
+    if let Some(image) = child_mut(volume, "image")
+        && is_unset(image, "pullPolicy")
     {
         let reference = image
             .get("reference")
@@ -38,64 +40,64 @@ pub fn default_volume(volume: &mut Fields) {
         let policy = pull_policy(reference);
         image.insert("pullPolicy".to_owned(), policy.into());
     }
-    if let Some(ephemeral) = child(volume, "ephemeral")
-        && let Some(template) = child(ephemeral, "volumeClaimTemplate")
+    if let Some(ephemeral) = child_mut(volume, "ephemeral")
+        && let Some(template) = child_mut(ephemeral, "volumeClaimTemplate")
     {
         // Go clients always serialize `metadata`, even when it is empty.
-        ensure(template, "metadata");
-        if let Some(spec) = child(template, "spec") {
-            or_pointer(spec, "volumeMode", "Filesystem");
+        ensure_object(template, "metadata");
+        if let Some(spec) = child_mut(template, "spec") {
+            default_if_null(spec, "volumeMode", "Filesystem");
         }
     }
     default_network_storage(volume);
 }
 
 fn default_projection(source: &mut Fields) {
-    if let Some(token) = child(source, "serviceAccountToken") {
-        or_pointer(token, "expirationSeconds", 3600);
+    if let Some(token) = child_mut(source, "serviceAccountToken") {
+        default_if_null(token, "expirationSeconds", 3600);
     }
-    if let Some(downward) = child(source, "downwardAPI") {
-        each(downward, "items").for_each(default_downward_item);
+    if let Some(downward) = child_mut(source, "downwardAPI") {
+        items_mut(downward, "items").for_each(default_downward_item);
     }
-    if let Some(certificate) = child(source, "podCertificate") {
-        or_pointer(certificate, "maxExpirationSeconds", 86_400);
+    if let Some(certificate) = child_mut(source, "podCertificate") {
+        default_if_null(certificate, "maxExpirationSeconds", 86_400);
     }
 }
 
 fn default_downward_item(item: &mut Fields) {
-    if let Some(reference) = child(item, "fieldRef") {
-        or(reference, "apiVersion", "v1");
+    if let Some(reference) = child_mut(item, "fieldRef") {
+        default_if_empty(reference, "apiVersion", "v1");
     }
-    if let Some(reference) = child(item, "resourceFieldRef") {
-        or_pointer(reference, "divisor", "0");
+    if let Some(reference) = child_mut(item, "resourceFieldRef") {
+        default_if_null(reference, "divisor", "0");
     }
 }
 
 /// Sets the defaults of network storage sources, in a pod's volume or a PersistentVolume.
 pub fn default_network_storage(volume: &mut Fields) {
-    if let Some(iscsi) = child(volume, "iscsi") {
-        or(iscsi, "iscsiInterface", "default");
+    if let Some(iscsi) = child_mut(volume, "iscsi") {
+        default_if_empty(iscsi, "iscsiInterface", "default");
     }
-    if let Some(rbd) = child(volume, "rbd") {
-        or(rbd, "pool", "rbd");
-        or(rbd, "user", "admin");
-        or(rbd, "keyring", "/etc/ceph/keyring");
+    if let Some(rbd) = child_mut(volume, "rbd") {
+        default_if_empty(rbd, "pool", "rbd");
+        default_if_empty(rbd, "user", "admin");
+        default_if_empty(rbd, "keyring", "/etc/ceph/keyring");
     }
-    if let Some(azure) = child(volume, "azureDisk") {
-        or_pointer(azure, "cachingMode", "ReadWrite");
-        or_pointer(azure, "kind", "Shared");
-        or_pointer(azure, "fsType", "ext4");
-        or_pointer(azure, "readOnly", false);
+    if let Some(azure) = child_mut(volume, "azureDisk") {
+        default_if_null(azure, "cachingMode", "ReadWrite");
+        default_if_null(azure, "kind", "Shared");
+        default_if_null(azure, "fsType", "ext4");
+        default_if_null(azure, "readOnly", false);
     }
-    if let Some(scale_io) = child(volume, "scaleIO") {
-        or(scale_io, "storageMode", "ThinProvisioned");
-        or(scale_io, "fsType", "xfs");
+    if let Some(scale_io) = child_mut(volume, "scaleIO") {
+        default_if_empty(scale_io, "storageMode", "ThinProvisioned");
+        default_if_empty(scale_io, "fsType", "xfs");
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_apimachinery::json::into_object;
+    use kontiki_apimachinery::json::object_mut;
 
     use super::*;
 
@@ -113,7 +115,7 @@ mod tests {
              ]}})),
         ] {
             let mut value = input;
-            default_volume(into_object(&mut value));
+            default_volume(object_mut(&mut value));
             assert_eq!(value, expected);
         }
     }

@@ -3,7 +3,8 @@
 //! Defaults that only Pods get are in `core::pod::strategy`, and those of volumes are in `default_volumes`.
 
 use kontiki_apimachinery::json::{
-    Fields, child, each, ensure, into_object, or, or_pointer, or_zero, unset,
+    Fields, child_mut, default_if_empty, default_if_null, default_if_zero, ensure_object, is_unset,
+    items_mut, object_mut,
 };
 use kontiki_apimachinery::pod::image::pull_policy;
 use serde_json::{Map, Value, json};
@@ -13,40 +14,40 @@ use super::default_volumes;
 pub const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
 pub fn pod_spec(spec: &mut Fields) {
-    or(spec, "dnsPolicy", "ClusterFirst");
-    or(spec, "restartPolicy", "Always");
-    or(spec, "schedulerName", "default-scheduler");
-    or_pointer(spec, "securityContext", json!({}));
-    or_pointer(spec, "terminationGracePeriodSeconds", 30);
+    default_if_empty(spec, "dnsPolicy", "ClusterFirst");
+    default_if_empty(spec, "restartPolicy", "Always");
+    default_if_empty(spec, "schedulerName", "default-scheduler");
+    default_if_null(spec, "securityContext", json!({}));
+    default_if_null(spec, "terminationGracePeriodSeconds", 30);
     mirror_service_account(spec);
-    for volume in each(spec, "volumes") {
+    for volume in items_mut(spec, "volumes") {
         default_volumes::default_volume(volume);
     }
     for list in CONTAINER_LISTS {
-        each(spec, list).for_each(default_container);
+        items_mut(spec, list).for_each(default_container);
     }
     // Upstream accepts an entry without a name. Go clients omit an empty name when they write a pod back, which must not count as
     // a change of the immutable spec.
-    for secret in each(spec, "imagePullSecrets") {
-        or_pointer(secret, "name", "");
+    for secret in items_mut(spec, "imagePullSecrets") {
+        default_if_null(secret, "name", "");
     }
 }
 
 pub fn template(template: &mut Fields) {
-    ensure(template, "metadata");
-    pod_spec(ensure(template, "spec"));
+    ensure_object(template, "metadata");
+    pod_spec(ensure_object(template, "spec"));
 }
 
 /// Sets the defaults of a workload's `spec.template`.
 pub fn workload_template(object: &mut Value) {
-    let spec = ensure(into_object(object), "spec");
-    template(ensure(spec, "template"));
+    let spec = ensure_object(object_mut(object), "spec");
+    template(ensure_object(spec, "template"));
 }
 
 /// Syncs the deprecated `serviceAccount` with `serviceAccountName`, which takes precedence.
 fn mirror_service_account(spec: &mut Fields) {
     let old = spec.get("serviceAccount").cloned().unwrap_or_default();
-    if unset(spec, "serviceAccountName") && old.as_str().is_some_and(|old| !old.is_empty()) {
+    if is_unset(spec, "serviceAccountName") && old.as_str().is_some_and(|old| !old.is_empty()) {
         spec.insert("serviceAccountName".to_owned(), old);
     }
     match spec.get("serviceAccountName").cloned() {
@@ -56,7 +57,7 @@ fn mirror_service_account(spec: &mut Fields) {
 }
 
 fn default_container(container: &mut Fields) {
-    if unset(container, "imagePullPolicy") {
+    if is_unset(container, "imagePullPolicy") {
         let image = container
             .get("image")
             .and_then(Value::as_str)
@@ -64,23 +65,23 @@ fn default_container(container: &mut Fields) {
         let policy = pull_policy(image);
         container.insert("imagePullPolicy".to_owned(), policy.into());
     }
-    or_pointer(container, "resources", json!({}));
-    or(container, "terminationMessagePath", "/dev/termination-log");
-    or(container, "terminationMessagePolicy", "File");
-    for port in each(container, "ports") {
-        or(port, "protocol", "TCP");
+    default_if_null(container, "resources", json!({}));
+    default_if_empty(container, "terminationMessagePath", "/dev/termination-log");
+    default_if_empty(container, "terminationMessagePolicy", "File");
+    for port in items_mut(container, "ports") {
+        default_if_empty(port, "protocol", "TCP");
     }
-    for variable in each(container, "env") {
+    for variable in items_mut(container, "env") {
         default_env(variable);
     }
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(value) = child(container, name) {
+        if let Some(value) = child_mut(container, name) {
             default_probe(value);
         }
     }
-    if let Some(lifecycle) = child(container, "lifecycle") {
+    if let Some(lifecycle) = child_mut(container, "lifecycle") {
         for name in ["postStart", "preStop"] {
-            if let Some(handler) = child(lifecycle, name) {
+            if let Some(handler) = child_mut(lifecycle, name) {
                 default_http_get(handler);
             }
         }
@@ -88,41 +89,41 @@ fn default_container(container: &mut Fields) {
 }
 
 fn default_env(variable: &mut Fields) {
-    let Some(source) = child(variable, "valueFrom") else {
+    let Some(source) = child_mut(variable, "valueFrom") else {
         return;
     };
-    if let Some(reference) = child(source, "fieldRef") {
-        or(reference, "apiVersion", "v1");
+    if let Some(reference) = child_mut(source, "fieldRef") {
+        default_if_empty(reference, "apiVersion", "v1");
     }
-    if let Some(reference) = child(source, "resourceFieldRef") {
-        or_pointer(reference, "divisor", "0");
+    if let Some(reference) = child_mut(source, "resourceFieldRef") {
+        default_if_null(reference, "divisor", "0");
     }
-    if let Some(reference) = child(source, "fileKeyRef") {
-        or_pointer(reference, "optional", false);
+    if let Some(reference) = child_mut(source, "fileKeyRef") {
+        default_if_null(reference, "optional", false);
     }
 }
 
 fn default_probe(probe: &mut Fields) {
-    or_zero(probe, "timeoutSeconds", 1);
-    or_zero(probe, "periodSeconds", 10);
-    or_zero(probe, "successThreshold", 1);
-    or_zero(probe, "failureThreshold", 3);
+    default_if_zero(probe, "timeoutSeconds", 1);
+    default_if_zero(probe, "periodSeconds", 10);
+    default_if_zero(probe, "successThreshold", 1);
+    default_if_zero(probe, "failureThreshold", 3);
     default_http_get(probe);
-    if let Some(grpc) = child(probe, "grpc") {
-        or_pointer(grpc, "service", "");
+    if let Some(grpc) = child_mut(probe, "grpc") {
+        default_if_null(grpc, "service", "");
     }
 }
 
 fn default_http_get(handler: &mut Fields) {
-    if let Some(action) = child(handler, "httpGet") {
-        or(action, "path", "/");
-        or(action, "scheme", "HTTP");
+    if let Some(action) = child_mut(handler, "httpGet") {
+        default_if_empty(action, "path", "/");
+        default_if_empty(action, "scheme", "HTTP");
     }
 }
 
 /// Defaults a container's requests to its limits. Only applied to pods, so that templates keep what users wrote.
 pub fn requests_from_limits(container: &mut Fields) {
-    let Some(resources) = child(container, "resources") else {
+    let Some(resources) = child_mut(container, "resources") else {
         return;
     };
     let Some(limits) = resources.get("limits").and_then(Value::as_object).cloned() else {
@@ -134,7 +135,7 @@ pub fn requests_from_limits(container: &mut Fields) {
     let requests = resources
         .entry("requests")
         .or_insert_with(|| Value::Object(Map::new()));
-    let requests = into_object(requests);
+    let requests = object_mut(requests);
     for (name, limit) in limits {
         requests.entry(name).or_insert(limit);
     }
@@ -158,7 +159,7 @@ mod tests {
             "volumes": [{"name": "v"}],
             "imagePullSecrets": [{}, {"name": "s"}],
         });
-        pod_spec(into_object(&mut spec));
+        pod_spec(object_mut(&mut spec));
         let expected = json!({
             "containers": [{
                 "name": "a",
@@ -188,7 +189,7 @@ mod tests {
             "volumes": [{"name": "v", "emptyDir": {}}],
         });
         assert_eq!(spec, expected);
-        pod_spec(into_object(&mut spec));
+        pod_spec(object_mut(&mut spec));
         assert_eq!(spec, expected, "a second pass changes nothing");
     }
 }

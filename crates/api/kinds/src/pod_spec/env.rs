@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{
     Container, EnvFromSource, EnvVar, FileKeySelector, ObjectFieldSelector, ResourceFieldSelector,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 use serde_json::Value;
 
@@ -46,12 +46,12 @@ pub fn validate(
     container: &Container,
     volumes: &Volumes<'_>,
 ) {
-    for (path, variable) in path.child("env").items(container.env.given()) {
+    for (path, variable) in path.child("env").items(container.env.or_empty()) {
         errors.check_required(path.child("name"), &variable.name, names::env_var);
         validate_value_from(errors, &path.child("valueFrom"), variable, volumes);
     }
     let from_path = path.child("envFrom");
-    for (i, source) in container.env_from.given().iter().enumerate() {
+    for (i, source) in container.env_from.or_empty().iter().enumerate() {
         validate_env_from(errors, &from_path, i, source);
     }
 }
@@ -99,7 +99,7 @@ fn validate_value_from(
     let detail = if source_count == 0 {
         "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or \
          `fileKeyRef`"
-    } else if !variable.value.given().is_empty() {
+    } else if !variable.value.or_empty().is_empty() {
         "may not be specified when `value` is not empty"
     } else if source_count > 1 {
         "may not have more than one field specified at a time"
@@ -126,7 +126,7 @@ fn validate_file_selector(
     if reference.path.is_empty() {
         errors.required(path.child("path"), "");
     } else {
-        names::local_nonreserved_path(errors, path.child("path"), &reference.path);
+        names::validate_local_nonreserved_path(errors, path.child("path"), &reference.path);
     }
     let name = reference.volume_name.as_str();
     let name_path = path.child("volumeName");
@@ -147,17 +147,17 @@ pub fn validate_field_selector(
     reference: &ObjectFieldSelector,
     supported: &[&str],
 ) {
-    if reference.api_version.given().is_empty() {
+    if reference.api_version.or_empty().is_empty() {
         return errors.required(field_path.child("apiVersion"), "");
     }
     let path = reference.field_path.as_str();
     if path.is_empty() {
         return errors.required(field_path.child("fieldPath"), "");
     }
-    if reference.api_version.given() != "v1" {
+    if reference.api_version.or_empty() != "v1" {
         let detail = format!(
             "error converting fieldPath: unsupported pod version: {}",
-            reference.api_version.given()
+            reference.api_version.or_empty()
         );
         return errors.invalid(field_path.child("fieldPath"), path, detail);
     }
@@ -196,7 +196,7 @@ pub fn validate_resource_selector(
     let resource = reference.resource.as_str();
     let hugepages =
         resource.starts_with("requests.hugepages-") || resource.starts_with("limits.hugepages-");
-    if in_volume && reference.container_name.given().is_empty() {
+    if in_volume && reference.container_name.or_empty().is_empty() {
         errors.required(path.child("containerName"), "");
     } else if resource.is_empty() {
         errors.required(path.child("resource"), "");
@@ -242,7 +242,7 @@ fn validate_env_from(
     source: &EnvFromSource,
 ) {
     let path = list_path.index(index);
-    let prefix = source.prefix.given();
+    let prefix = source.prefix.or_empty();
     errors.check_if_set(path.child("prefix"), prefix, names::env_var);
     let mut source_count = 0;
     let config_map = source

@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{
     SleepAction, TCPSocketAction,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 
 #[derive(Default)]
@@ -67,7 +67,7 @@ fn validate_probe(errors: &mut Errors, path: &Path<'_>, probe: &Probe) {
         ("successThreshold", probe.success_threshold),
         ("failureThreshold", probe.failure_threshold),
     ] {
-        errors.nonnegative_if(path.child(name), value);
+        errors.nonnegative_if_set(path.child(name), value);
     }
     if let Some(seconds) = probe.termination_grace_period_seconds
         && seconds <= 0
@@ -121,7 +121,7 @@ fn validate_handler(
     };
     if let Some(exec) = handler.exec
         && is_first(errors, "exec")
-        && exec.command.given().is_empty()
+        && exec.command.or_empty().is_empty()
     {
         errors.required(path.child("exec.command"), "");
     }
@@ -159,13 +159,17 @@ fn validate_handler(
 }
 
 fn validate_http_get(errors: &mut Errors, path: &Path<'_>, action: &HTTPGetAction) {
-    if action.path.given().is_empty() {
+    if action.path.or_empty().is_empty() {
         errors.required(path.child("path"), "");
     }
     validate_port(errors, path.child("port"), &action.port);
     let supported = &["HTTP", "HTTPS"];
-    errors.one_of_if(path.child("scheme"), Some(action.scheme.given()), supported);
-    for header in action.http_headers.given() {
+    errors.one_of_if_set(
+        path.child("scheme"),
+        Some(action.scheme.or_empty()),
+        supported,
+    );
+    for header in action.http_headers.or_empty() {
         errors.check(path.child("httpHeaders"), &header.name, names::http_header);
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Container, VolumeMount};
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 
 use super::volumes::Volumes;
@@ -25,14 +25,14 @@ fn validate_volume_mounts(
     volumes: &Volumes<'_>,
 ) {
     // Sets avoid quadratic time: only the request size bounds the two lists.
-    let devices = container.volume_devices.given();
+    let devices = container.volume_devices.or_empty();
     let device_names: BTreeSet<&str> = devices.iter().map(|entry| entry.name.as_str()).collect();
     let device_paths: BTreeSet<&str> = devices
         .iter()
         .map(|entry| entry.device_path.as_str())
         .collect();
     let mut paths = BTreeSet::new();
-    for (item, mount) in field_path.items(container.volume_mounts.given()) {
+    for (item, mount) in field_path.items(container.volume_mounts.or_empty()) {
         let (name, path) = (mount.name.as_str(), mount.mount_path.as_str());
         if name.is_empty() {
             errors.required(item.child("name"), "");
@@ -72,16 +72,16 @@ fn validate_volume_mounts(
 
 /// Upstream reports an invalid sub-path on the list, not on the item.
 fn validate_sub_paths(errors: &mut Errors, list: &Path<'_>, item: &Path<'_>, mount: &VolumeMount) {
-    let (path, expression) = (mount.sub_path.given(), mount.sub_path_expr.given());
+    let (path, expression) = (mount.sub_path.or_empty(), mount.sub_path_expr.or_empty());
     if !path.is_empty() {
-        names::local_descending_path(errors, list.child("subPath"), path);
+        names::validate_local_descending_path(errors, list.child("subPath"), path);
     }
     if !expression.is_empty() {
         if !path.is_empty() {
             let detail = "subPathExpr and subPath are mutually exclusive";
             errors.invalid(item.child("subPathExpr"), expression, detail);
         }
-        names::local_descending_path(errors, list.child("subPathExpr"), expression);
+        names::validate_local_descending_path(errors, list.child("subPathExpr"), expression);
     }
 }
 
@@ -92,7 +92,7 @@ fn validate_mount_propagation(
     container: &Container,
 ) {
     let supported = &["Bidirectional", "HostToContainer", "None"];
-    errors.one_of_if(path, Some(mode), supported);
+    errors.one_of_if_set(path, Some(mode), supported);
     let context = container.security_context.as_ref();
     let privileged = context
         .and_then(|context| context.privileged)
@@ -115,7 +115,7 @@ fn validate_recursive_read_only(
             if !mount.read_only.unwrap_or_default() {
                 errors.forbidden(path, "may only be specified when readOnly is true");
             }
-            if !matches!(mount.mount_propagation.given(), "" | "None") {
+            if !matches!(mount.mount_propagation.or_empty(), "" | "None") {
                 let detail = "may only be specified when mountPropagation is None or not specified";
                 errors.forbidden(path, detail);
             }
@@ -130,17 +130,17 @@ fn validate_volume_devices(
     container: &Container,
     volumes: &Volumes<'_>,
 ) {
-    if container.volume_devices.given().is_empty() {
+    if container.volume_devices.or_empty().is_empty() {
         return;
     }
-    let mounts = container.volume_mounts.given();
+    let mounts = container.volume_mounts.or_empty();
     let mount_names: BTreeSet<&str> = mounts.iter().map(|entry| entry.name.as_str()).collect();
     let mount_paths: BTreeSet<&str> = mounts
         .iter()
         .map(|entry| entry.mount_path.as_str())
         .collect();
     let (mut names, mut paths) = (BTreeSet::new(), BTreeSet::new());
-    for (field_path, device) in field_path.items(container.volume_devices.given()) {
+    for (field_path, device) in field_path.items(container.volume_devices.or_empty()) {
         let (name, path) = (device.name.as_str(), device.device_path.as_str());
         if name.is_empty() {
             errors.required(field_path.child("name"), "");

@@ -2,7 +2,7 @@
 //! validated as strictly as upstream does.
 
 use k8s_openapi::api::core::v1::{PodSpec, SecurityContext};
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use serde_json::Value;
 
 /// Fields of a pod's security context that are forbidden on Windows.
@@ -53,7 +53,7 @@ fn each_context<'a>(
 ) {
     let init = spec
         .init_containers
-        .given()
+        .or_empty()
         .iter()
         .enumerate()
         .map(|(i, container)| ("initContainers", i, container.security_context.as_ref()));
@@ -62,18 +62,18 @@ fn each_context<'a>(
         .iter()
         .enumerate()
         .map(|(i, container)| ("containers", i, container.security_context.as_ref()));
-    let ephemeral = spec
-        .ephemeral_containers
-        .given()
-        .iter()
-        .enumerate()
-        .map(|(i, container)| {
-            (
-                "ephemeralContainers",
-                i,
-                container.security_context.as_ref(),
-            )
-        });
+    let ephemeral =
+        spec.ephemeral_containers
+            .or_empty()
+            .iter()
+            .enumerate()
+            .map(|(i, container)| {
+                (
+                    "ephemeralContainers",
+                    i,
+                    container.security_context.as_ref(),
+                )
+            });
     for (name, i, context) in init.chain(regular).chain(ephemeral) {
         let list_path = path.child(name);
         let item = list_path.index(i);

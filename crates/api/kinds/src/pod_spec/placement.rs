@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     PodAffinityTerm, Toleration, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::{label_selector, names};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -22,9 +22,9 @@ pub fn validate_affinity(errors: &mut Errors, path: &Path<'_>, affinity: &Affini
             errors,
             &path.child("podAffinity"),
             pod.required_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
             pod.preferred_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
         );
     }
     if let Some(pod) = &affinity.pod_anti_affinity {
@@ -32,9 +32,9 @@ pub fn validate_affinity(errors: &mut Errors, path: &Path<'_>, affinity: &Affini
             errors,
             &path.child("podAntiAffinity"),
             pod.required_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
             pod.preferred_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
         );
     }
 }
@@ -46,7 +46,7 @@ fn validate_node_affinity(errors: &mut Errors, path: &Path<'_>, affinity: &NodeA
     let path = path.child(PREFERRED);
     let preferred = affinity
         .preferred_during_scheduling_ignored_during_execution
-        .given();
+        .or_empty();
     for (path, term) in path.items(preferred) {
         validate_weight(errors, &path, term.weight);
         // Invalid label values are accepted in preferences: they just never match.
@@ -77,10 +77,13 @@ fn validate_node_selector_term(
     check_values: bool,
 ) {
     let list_path = path.child("matchExpressions");
-    for (i, requirement) in term.match_expressions.given().iter().enumerate() {
+    for (i, requirement) in term.match_expressions.or_empty().iter().enumerate() {
         validate_label_requirement(errors, &list_path.index(i), requirement, check_values);
     }
-    for (path, requirement) in path.child("matchFields").items(term.match_fields.given()) {
+    for (path, requirement) in path
+        .child("matchFields")
+        .items(term.match_fields.or_empty())
+    {
         validate_field_requirement(errors, &path, requirement);
     }
 }
@@ -91,7 +94,7 @@ fn validate_label_requirement(
     requirement: &NodeSelectorRequirement,
     check_values: bool,
 ) {
-    let values = requirement.values.given();
+    let values = requirement.values.or_empty();
     let values_path = path.child("values");
     match requirement.operator.as_str() {
         "In" | "NotIn" if values.is_empty() => {
@@ -112,7 +115,7 @@ fn validate_label_requirement(
             errors.invalid(path.child("operator"), operator, detail);
         }
     }
-    names::label_name(errors, path.child("key"), &requirement.key);
+    names::validate_label_key(errors, path.child("key"), &requirement.key);
     for (i, value) in values.iter().enumerate().filter(|_| check_values) {
         errors.check(values_path.index(i), value, names::label_value);
     }
@@ -123,7 +126,7 @@ fn validate_field_requirement(
     path: &Path<'_>,
     requirement: &NodeSelectorRequirement,
 ) {
-    let values = requirement.values.given();
+    let values = requirement.values.or_empty();
     match requirement.operator.as_str() {
         "In" | "NotIn" if values.len() != 1 => {
             let detail =
@@ -172,11 +175,11 @@ fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTer
     );
     let namespaces = term.namespace_selector.as_ref();
     label_selector::validate(errors, &path.child("namespaceSelector"), namespaces);
-    for name in term.namespaces.given() {
+    for name in term.namespaces.or_empty() {
         errors.check(path.child("namespace"), name, names::dns1123_label);
     }
-    let mismatch = term.mismatch_label_keys.given();
-    let matching = term.match_label_keys.given();
+    let mismatch = term.mismatch_label_keys.or_empty();
+    let matching = term.match_label_keys.or_empty();
     for (name, keys) in [
         ("matchLabelKeys", matching),
         ("mismatchLabelKeys", mismatch),
@@ -187,7 +190,7 @@ fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTer
             continue;
         }
         for (i, key) in keys.iter().enumerate() {
-            names::label_name(errors, path.index(i), key);
+            names::validate_label_key(errors, path.index(i), key);
         }
     }
     let list_path = path.child("matchLabelKeys");
@@ -202,15 +205,15 @@ fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTer
     if term.topology_key.is_empty() {
         errors.required(path.child("topologyKey"), "can not be empty");
     }
-    names::label_name(errors, path.child("topologyKey"), &term.topology_key);
+    names::validate_label_key(errors, path.child("topologyKey"), &term.topology_key);
 }
 
 pub fn validate_tolerations(errors: &mut Errors, path: &Path<'_>, tolerations: &[Toleration]) {
     for (path, toleration) in path.items(tolerations) {
-        let (key, value) = (toleration.key.given(), toleration.value.given());
-        let (operator, effect) = (toleration.operator.given(), toleration.effect.given());
+        let (key, value) = (toleration.key.or_empty(), toleration.value.or_empty());
+        let (operator, effect) = (toleration.operator.or_empty(), toleration.effect.or_empty());
         if !key.is_empty() {
-            names::label_name(errors, path.child("key"), key);
+            names::validate_label_key(errors, path.child("key"), key);
         } else if operator != "Exists" {
             let detail = "operator must be Exists when `key` is empty, which means \"match all \
                           values and all keys\"";
@@ -265,7 +268,7 @@ pub fn validate_spread(
         }
         let action = constraint.when_unsatisfiable.as_str();
         let actions = &["DoNotSchedule", "ScheduleAnyway"];
-        errors.one_of_if(path.child("whenUnsatisfiable"), Some(action), actions);
+        errors.one_of_if_set(path.child("whenUnsatisfiable"), Some(action), actions);
         if last[&key(constraint)] > i {
             let path = path.child("{topologyKey, whenUnsatisfiable}");
             errors.duplicate(path, format!("{{{}, {action}}}", constraint.topology_key));
@@ -285,10 +288,10 @@ pub fn validate_spread(
             ("nodeAffinityPolicy", &constraint.node_affinity_policy),
             ("nodeTaintsPolicy", &constraint.node_taints_policy),
         ] {
-            errors.one_of_if(path.child(name), policy.as_deref(), &["Honor", "Ignore"]);
+            errors.one_of_if_set(path.child(name), policy.as_deref(), &["Honor", "Ignore"]);
         }
         let selector = constraint.label_selector.as_ref();
-        let keys = constraint.match_label_keys.given();
+        let keys = constraint.match_label_keys.or_empty();
         validate_match_label_keys(errors, &path.child("matchLabelKeys"), keys, selector);
         label_selector::validate(errors, &path.child("labelSelector"), selector);
     }
@@ -310,9 +313,9 @@ fn validate_match_label_keys(
             selected.extend(selector.match_labels.iter().flatten().map(|(key, _)| key));
             // A requirement `key In (value)` is what `matchLabelKeys` was expanded to when the pod was created.
             let is_from_match_label_keys = |requirement: &LabelSelectorRequirement| {
-                requirement.operator == "In" && requirement.values.given().len() == 1
+                requirement.operator == "In" && requirement.values.or_empty().len() == 1
             };
-            let expressions = selector.match_expressions.given().iter();
+            let expressions = selector.match_expressions.or_empty().iter();
             selected.extend(
                 expressions
                     .filter(|requirement| !is_from_match_label_keys(requirement))
@@ -321,7 +324,7 @@ fn validate_match_label_keys(
         }
     }
     for (i, key) in keys.iter().enumerate() {
-        names::label_name(errors, path.index(i), key);
+        names::validate_label_key(errors, path.index(i), key);
         if selected.contains(key) {
             let detail = "exists in both matchLabelKeys and labelSelector";
             errors.invalid(path.index(i), key.as_str(), detail);

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::PodSpec;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{Fields, child, decode, into_object};
+use kontiki_apimachinery::json::{Fields, child_mut, decode, object_mut};
 use kontiki_apimachinery::pod::resources::{is_hugepages, parse};
-use kontiki_apimachinery::pod::totals::is_of_pods;
+use kontiki_apimachinery::pod::totals::is_pod_level;
 use kontiki_apimachinery::pod::{resources, totals};
 use kontiki_apimachinery::quantity::Quantity;
 use serde_json::{Map, Value};
@@ -18,7 +18,7 @@ pub fn default(spec: &mut Fields) {
         let amounts = resources.get(list).and_then(Value::as_object);
         amounts.is_some_and(|amounts| !amounts.is_empty())
     };
-    let Some(resources) = child(spec, "resources") else {
+    let Some(resources) = child_mut(spec, "resources") else {
         return;
     };
     let has_limits = is_set(resources, "limits");
@@ -29,9 +29,9 @@ pub fn default(spec: &mut Fields) {
         // Validation rejects the pod.
         return;
     };
-    let limits = totals::of_containers(&decoded, |resources| resources.limits.as_ref());
-    let requests = totals::of_containers(&decoded, |resources| resources.requests.as_ref());
-    let Some(resources) = child(spec, "resources") else {
+    let limits = totals::container_totals(&decoded, |resources| resources.limits.as_ref());
+    let requests = totals::container_totals(&decoded, |resources| resources.requests.as_ref());
+    let Some(resources) = child_mut(spec, "resources") else {
         return;
     };
     let requested = resource_list(resources, "requests").clone();
@@ -46,12 +46,12 @@ pub fn default(spec: &mut Fields) {
     let pod_level = resource_list(resources, "requests");
     if !limits.is_empty() {
         for (name, amount) in requests {
-            if is_of_pods(&name) && !is_hugepages(&name) {
+            if is_pod_level(&name) && !is_hugepages(&name) {
                 let amount = || amount.to_string().into();
                 pod_level.entry(name).or_insert_with(amount);
             }
         }
-        for (name, limit) in limits.into_iter().filter(|(name, _)| is_of_pods(name)) {
+        for (name, limit) in limits.into_iter().filter(|(name, _)| is_pod_level(name)) {
             pod_level.entry(name).or_insert(limit);
         }
     }
@@ -64,7 +64,7 @@ pub fn default(spec: &mut Fields) {
 
 fn resource_list<'a>(resources: &'a mut Fields, name: &str) -> &'a mut Fields {
     let list = resources.entry(name);
-    into_object(list.or_insert_with(|| Map::new().into()))
+    object_mut(list.or_insert_with(|| Map::new().into()))
 }
 
 /// Validates pod-level resources, also in relation to those of the containers.
@@ -79,12 +79,13 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         let detail = "claims may not be set for Resources at pod-level";
         errors.forbidden(path.child("claims"), detail);
     }
-    resources::lists(errors, path, requirements, validate_name);
+    resources::validate_lists(errors, path, requirements, validate_name);
     let empty = BTreeMap::new();
     let requests = requirements.requests.as_ref().unwrap_or(&empty);
     let limits = requirements.limits.as_ref().unwrap_or(&empty);
     let requests_path = path.child("requests");
-    for (name, aggregate) in totals::of_containers(spec, |resources| resources.requests.as_ref()) {
+    for (name, aggregate) in totals::container_totals(spec, |resources| resources.requests.as_ref())
+    {
         validate_covers_containers(
             errors,
             requests_path.key(&name),
@@ -94,7 +95,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         );
     }
     let limits_path = path.child("limits");
-    for (name, aggregate) in totals::of_containers(spec, |resources| resources.limits.as_ref()) {
+    for (name, aggregate) in totals::container_totals(spec, |resources| resources.limits.as_ref()) {
         if is_hugepages(&name) {
             validate_covers_containers(
                 errors,
@@ -111,8 +112,8 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
 /// Validates the name of a pod-level resource.
 fn validate_name(errors: &mut Errors, path: Path<'_>, name: &str) {
     let previous_error_count = errors.0.len();
-    resources::name(errors, path, name);
-    if errors.0.len() == previous_error_count && !is_of_pods(name) {
+    resources::validate_name(errors, path, name);
+    if errors.0.len() == previous_error_count && !is_pod_level(name) {
         errors.not_supported(path, name, &["cpu", "hugepages-", "memory"]);
     }
 }
@@ -172,7 +173,7 @@ mod tests {
             {"name": "a", "resources": {"requests": {"cpu": "1"}}},
             {"name": "b", "resources": {"requests": {"cpu": "500m"}, "limits": {"hugepages-2Mi": "4Mi"}}},
         ]});
-        default(into_object(&mut spec));
+        default(object_mut(&mut spec));
         spec["resources"].take()
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{ProjectedVolumeSource, VolumeProjection};
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 
 use super::volumes::{validate_downward_file, validate_items, validate_mode};
@@ -15,7 +15,10 @@ pub fn validate(errors: &mut Errors, field_path: &Path<'_>, projected: &Projecte
         projected.default_mode,
     );
     let mut seen = BTreeSet::new();
-    for (item_path, source) in field_path.child("sources").items(projected.sources.given()) {
+    for (item_path, source) in field_path
+        .child("sources")
+        .items(projected.sources.or_empty())
+    {
         validate_projection(errors, field_path, &item_path, source);
         let mut reported: Option<&str> = None;
         for (path, source_name) in paths(source) {
@@ -35,15 +38,15 @@ pub fn validate(errors: &mut Errors, field_path: &Path<'_>, projected: &Projecte
 fn paths(source: &VolumeProjection) -> Vec<(&str, &str)> {
     let mut paths = Vec::new();
     if let Some(secret) = &source.secret {
-        let items = secret.items.given().iter();
+        let items = secret.items.or_empty().iter();
         paths.extend(items.map(|item| (item.path.as_str(), secret.name.as_str())));
     }
     if let Some(map) = &source.config_map {
-        let items = map.items.given().iter();
+        let items = map.items.or_empty().iter();
         paths.extend(items.map(|item| (item.path.as_str(), map.name.as_str())));
     }
     if let Some(downward) = &source.downward_api {
-        let items = downward.items.given().iter();
+        let items = downward.items.or_empty().iter();
         paths.extend(items.map(|item| (item.path.as_str(), item.path.as_str())));
     }
     paths
@@ -60,19 +63,19 @@ fn validate_projection(
         if secret.name.is_empty() {
             errors.required(path.child("name"), "");
         }
-        validate_items(errors, &path.child("items"), secret.items.given());
+        validate_items(errors, &path.child("items"), secret.items.or_empty());
     }
     if let Some(config_map) = &source.config_map {
         let path = path.child("configMap");
         if config_map.name.is_empty() {
             errors.required(path.child("name"), "");
         }
-        validate_items(errors, &path.child("items"), config_map.items.given());
+        validate_items(errors, &path.child("items"), config_map.items.or_empty());
     }
     for file in source
         .downward_api
         .iter()
-        .flat_map(|downward| downward.items.given())
+        .flat_map(|downward| downward.items.or_empty())
     {
         validate_downward_file(errors, &path.child("downwardAPI"), file);
     }
@@ -93,7 +96,7 @@ fn validate_projection(
         if token.path.is_empty() {
             errors.required(path_path, "");
         } else {
-            names::local_nonreserved_path(errors, path_path, &token.path);
+            names::validate_local_nonreserved_path(errors, path_path, &token.path);
         }
     }
     if source_type_count(source) > 1 {

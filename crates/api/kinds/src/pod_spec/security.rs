@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{
     AppArmorProfile, PodSecurityContext, PodSpec, SeccompProfile, SecurityContext,
 };
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::names;
 
 pub fn validate_pod(
@@ -20,7 +20,7 @@ pub fn validate_pod(
         validate_unix_id(errors, path.child(name), id);
     }
     let groups_path = path.child("supplementalGroups");
-    for (i, id) in context.supplemental_groups.given().iter().enumerate() {
+    for (i, id) in context.supplemental_groups.or_empty().iter().enumerate() {
         validate_unix_id(errors, groups_path.index(i), Some(*id));
     }
     if spec.share_process_namespace.unwrap_or_default() && spec.host_pid.unwrap_or_default() {
@@ -45,7 +45,7 @@ pub fn validate_pod(
             &["MountOption", "Recursive"],
         ),
     ] {
-        errors.one_of_if(path.child(name), value.as_deref(), supported);
+        errors.one_of_if_set(path.child(name), value.as_deref(), supported);
     }
     validate_profiles(
         errors,
@@ -65,7 +65,7 @@ pub fn validate_container(
     validate_unix_id(errors, path.child("runAsGroup"), context.run_as_group);
     if let Some(mount) = context.proc_mount.as_deref() {
         let path = path.child("procMount");
-        errors.one_of_if(path, Some(mount), &["Default", "Unmasked"]);
+        errors.one_of_if_set(path, Some(mount), &["Default", "Unmasked"]);
         if host_users && mount == "Unmasked" {
             errors.invalid(path, mount, "`hostUsers` must be false to use `Unmasked`");
         }
@@ -81,7 +81,7 @@ pub fn validate_container(
         let added = context
             .capabilities
             .as_ref()
-            .map_or(&[][..], |caps| caps.add.given());
+            .map_or(&[][..], |caps| caps.add.or_empty());
         if added.iter().any(|name| name == "CAP_SYS_ADMIN") {
             reject(errors, "`capabilities.Add` CAP_SYS_ADMIN");
         }
@@ -108,7 +108,7 @@ fn validate_sysctls(
     spec: &PodSpec,
 ) {
     let mut seen = std::collections::BTreeSet::new();
-    for (path, sysctl) in path.items(context.sysctls.given()) {
+    for (path, sysctl) in path.items(context.sysctls.or_empty()) {
         let name = sysctl.name.as_str();
         if name.is_empty() {
             errors.required(path.child("name"), "");
@@ -150,9 +150,11 @@ fn validate_profiles(
             ("Localhost", None) => {
                 errors.required(profile_path, "must be set when seccomp type is Localhost");
             }
-            ("Localhost", Some(path)) => names::local_descending_path(errors, profile_path, path),
+            ("Localhost", Some(path)) => {
+                names::validate_local_descending_path(errors, profile_path, path)
+            }
             (kind, path) => {
-                errors.one_of_if(field_path.child("type"), Some(kind), TYPES);
+                errors.one_of_if_set(field_path.child("type"), Some(kind), TYPES);
                 if path.is_some() {
                     let detail = "can only be set when seccomp type is Localhost";
                     errors.invalid(profile_path, to_value(profile), detail);

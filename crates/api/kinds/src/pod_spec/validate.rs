@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{
     HostAlias, PodDNSConfig, PodResourceClaim, PodSpec, PodTemplateSpec, ResourceRequirements,
 };
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
 
@@ -21,14 +21,14 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     if spec.termination_grace_period_seconds.is_none() {
         errors.required(path.child("terminationGracePeriodSeconds"), "");
     }
-    let specified = spec.volumes.given();
+    let specified = spec.volumes.or_empty();
     // The name is copied for each ephemeral volume, so its length is capped. A name that gets truncated is invalid anyway.
     let name = pod.map_or("", |name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]);
     let valid_volumes = volumes::validate(errors, &path.child("volumes"), specified, name);
     validate_claims(
         errors,
         &path.child("resourceClaims"),
-        spec.resource_claims.given(),
+        spec.resource_claims.or_empty(),
     );
     containers::validate(
         errors,
@@ -38,7 +38,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
             volumes: valid_volumes,
             claims: spec
                 .resource_claims
-                .given()
+                .or_empty()
                 .iter()
                 .map(|claim| claim.name.as_str())
                 .collect(),
@@ -47,7 +47,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     pod_resources::validate(errors, &path.child("resources"), spec);
     validate_host_network_ports(errors, path, spec, pod.is_some());
     validate_policies(errors, path, spec);
-    names::labels(
+    names::validate_label_map(
         errors,
         &path.child("nodeSelector"),
         spec.node_selector.as_ref(),
@@ -62,10 +62,10 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
         errors,
         &path.child("dnsConfig"),
         spec.dns_config.as_ref(),
-        spec.dns_policy.given(),
+        spec.dns_policy.or_empty(),
     );
     validate_gates(errors, path, spec);
-    let constraints = spec.topology_spread_constraints.given();
+    let constraints = spec.topology_spread_constraints.or_empty();
     placement::validate_spread(
         errors,
         &path.child("topologySpreadConstraints"),
@@ -73,11 +73,15 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     );
     validate_host_users(errors, path, spec);
     validate_references(errors, path, spec);
-    placement::validate_tolerations(errors, &path.child("tolerations"), spec.tolerations.given());
+    placement::validate_tolerations(
+        errors,
+        &path.child("tolerations"),
+        spec.tolerations.or_empty(),
+    );
     validate_host_aliases(
         errors,
         &path.child("hostAliases"),
-        spec.host_aliases.given(),
+        spec.host_aliases.or_empty(),
     );
     if spec.overhead.is_some() {
         let overhead = ResourceRequirements {
@@ -93,8 +97,8 @@ pub fn template(errors: &mut Errors, path: &Path<'_>, template: &PodTemplateSpec
     let empty = Default::default();
     let metadata = template.metadata.as_ref().unwrap_or(&empty);
     // Upstream's field paths omit `metadata` here.
-    names::labels(errors, &path.child("labels"), metadata.labels.as_ref());
-    names::annotations(
+    names::validate_label_map(errors, &path.child("labels"), metadata.labels.as_ref());
+    names::validate_annotation_map(
         errors,
         &path.child("annotations"),
         metadata.annotations.as_ref(),
@@ -105,7 +109,7 @@ pub fn template(errors: &mut Errors, path: &Path<'_>, template: &PodTemplateSpec
         annotations::validate(errors, &path.child("annotations"), specified, spec);
     }
     pod_spec(errors, &path.child("spec"), spec, None);
-    if !spec.ephemeral_containers.given().is_empty() {
+    if !spec.ephemeral_containers.or_empty().is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
         errors.forbidden(path.child("spec.ephemeralContainers"), detail);
     }
@@ -141,7 +145,7 @@ fn validate_host_network_ports(errors: &mut Errors, path: &Path<'_>, spec: &PodS
         return;
     }
     for (path, container) in path.child("containers").items(&spec.containers) {
-        for (path, port) in path.child("ports").items(container.ports.given()) {
+        for (path, port) in path.child("ports").items(container.ports.or_empty()) {
             let host_port = port.host_port.unwrap_or_default();
             if (is_pod || host_port != 0) && host_port != port.container_port {
                 let detail = "must match `containerPort` when `hostNetwork` is true";
@@ -154,11 +158,15 @@ fn validate_host_network_ports(errors: &mut Errors, path: &Path<'_>, spec: &PodS
 fn validate_policies(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     errors.one_of(
         path.child("restartPolicy"),
-        spec.restart_policy.given(),
+        spec.restart_policy.or_empty(),
         &["Always", "OnFailure", "Never"],
     );
     let supported = &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"];
-    errors.one_of(path.child("dnsPolicy"), spec.dns_policy.given(), supported);
+    errors.one_of(
+        path.child("dnsPolicy"),
+        spec.dns_policy.or_empty(),
+        supported,
+    );
     if let Some(policy) = spec.preemption_policy.as_deref() {
         let supported = &["PreemptLowerPriority", "Never"];
         errors.one_of(path.child("preemptionPolicy"), policy, supported);
@@ -173,16 +181,16 @@ fn validate_policies(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
 
 fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
     for (field, value) in [
-        ("serviceAccountName", spec.service_account_name.given()),
-        ("nodeName", spec.node_name.given()),
-        ("priorityClassName", spec.priority_class_name.given()),
-        ("runtimeClassName", spec.runtime_class_name.given()),
+        ("serviceAccountName", spec.service_account_name.or_empty()),
+        ("nodeName", spec.node_name.or_empty()),
+        ("priorityClassName", spec.priority_class_name.or_empty()),
+        ("runtimeClassName", spec.runtime_class_name.or_empty()),
     ] {
         errors.check_if_set(path.child(field), value, names::dns1123_subdomain);
     }
     for (field, value) in [
-        ("hostname", spec.hostname.given()),
-        ("subdomain", spec.subdomain.given()),
+        ("hostname", spec.hostname.or_empty()),
+        ("subdomain", spec.subdomain.or_empty()),
     ] {
         errors.check_if_set(path.child(field), value, names::dns1123_label);
     }
@@ -207,13 +215,13 @@ fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
 }
 
 fn validate_gates(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
-    let gates = spec.readiness_gates.given();
+    let gates = spec.readiness_gates.or_empty();
     for (item, gate) in path.child("readinessGates").items(gates) {
         let kind = &gate.condition_type;
         errors.check(item.child("conditionType"), kind, names::qualified_name);
     }
     let mut seen = BTreeSet::new();
-    let gates = spec.scheduling_gates.given();
+    let gates = spec.scheduling_gates.or_empty();
     for (path, gate) in path.child("schedulingGates").items(gates) {
         errors.check(path, &gate.name, names::qualified_name);
         if !seen.insert(&gate.name) {
@@ -228,20 +236,20 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
             let detail = "must provide `dnsConfig` when `dnsPolicy` is None";
             return errors.required(*path, detail);
         };
-        if config.nameservers.given().is_empty() {
+        if config.nameservers.or_empty().is_empty() {
             let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
             return errors.required(path.child("nameservers"), detail);
         }
     }
     let Some(config) = config else { return };
-    let (servers, searches) = (config.nameservers.given(), config.searches.given());
+    let (servers, searches) = (config.nameservers.or_empty(), config.searches.or_empty());
     let (servers_path, searches_path) = (path.child("nameservers"), path.child("searches"));
     if servers.len() > 3 {
         let detail = "must not have more than 3 nameservers";
         errors.invalid(servers_path, servers, detail);
     }
     for (i, server) in servers.iter().enumerate() {
-        names::ip(errors, servers_path.index(i), server);
+        names::validate_ip(errors, servers_path.index(i), server);
     }
     if searches.len() > 32 {
         let detail = "must not have more than 32 search paths";
@@ -266,8 +274,8 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
             names::dns1123_subdomain(&plain),
         );
     }
-    for (path, option) in path.child("options").items(config.options.given()) {
-        if option.name.given().is_empty() {
+    for (path, option) in path.child("options").items(config.options.or_empty()) {
+        if option.name.or_empty().is_empty() {
             errors.required(path, "must not be empty");
         }
     }
@@ -287,10 +295,10 @@ fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
             errors.forbidden(path.child(name), HOST_USERS_FALSE);
         }
     }
-    let init = ("initContainers", spec.init_containers.given());
+    let init = ("initContainers", spec.init_containers.or_empty());
     for (list, containers) in [init, ("containers", &spec.containers)] {
         for (path, container) in path.child(list).items(containers) {
-            if !container.volume_devices.given().is_empty() {
+            if !container.volume_devices.or_empty().is_empty() {
                 errors.forbidden(path.child("volumeDevices"), HOST_USERS_FALSE);
             }
         }
@@ -299,8 +307,8 @@ fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
 
 fn validate_host_aliases(errors: &mut Errors, path: &Path<'_>, aliases: &[HostAlias]) {
     for (path, alias) in path.items(aliases) {
-        names::ip(errors, path.child("ip"), &alias.ip);
-        for (path, name) in path.child("hostnames").items(alias.hostnames.given()) {
+        names::validate_ip(errors, path.child("ip"), &alias.ip);
+        for (path, name) in path.child("hostnames").items(alias.hostnames.or_empty()) {
             errors.check(path, name, names::dns1123_subdomain);
         }
     }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
     EmptyDirVolumeSource, EphemeralVolumeSource, HostPathVolumeSource, ImageVolumeSource,
     KeyToPath, PersistentVolumeClaimTemplate, SecretVolumeSource, Volume,
 };
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::names;
 
 use super::env::{VOLUME_FIELDS, validate_field_selector, validate_resource_selector};
@@ -159,7 +159,7 @@ fn validate_host_path(errors: &mut Errors, path: &Path<'_>, source: &HostPathVol
     if source.path.is_empty() {
         errors.required(path.child("path"), "");
     } else {
-        names::no_backsteps(errors, path.child("path"), &source.path);
+        names::validate_no_backsteps(errors, path.child("path"), &source.path);
         validate_host_path_type(errors, path.child("type"), source.type_.as_deref());
     }
 }
@@ -173,11 +173,11 @@ fn validate_empty_dir(errors: &mut Errors, path: &Path<'_>, source: &EmptyDirVol
 }
 
 fn validate_secret(errors: &mut Errors, path: &Path<'_>, source: &SecretVolumeSource) {
-    if source.secret_name.given().is_empty() {
+    if source.secret_name.or_empty().is_empty() {
         errors.required(path.child("secretName"), "");
     }
     validate_mode(errors, path.child("defaultMode"), source.default_mode);
-    validate_items(errors, &path.child("items"), source.items.given());
+    validate_items(errors, &path.child("items"), source.items.or_empty());
 }
 
 fn validate_config_map(errors: &mut Errors, path: &Path<'_>, source: &ConfigMapVolumeSource) {
@@ -185,12 +185,12 @@ fn validate_config_map(errors: &mut Errors, path: &Path<'_>, source: &ConfigMapV
         errors.required(path.child("name"), "");
     }
     validate_mode(errors, path.child("defaultMode"), source.default_mode);
-    validate_items(errors, &path.child("items"), source.items.given());
+    validate_items(errors, &path.child("items"), source.items.or_empty());
 }
 
 fn validate_downward_api(errors: &mut Errors, path: &Path<'_>, source: &DownwardAPIVolumeSource) {
     validate_mode(errors, path.child("defaultMode"), source.default_mode);
-    for file in source.items.given() {
+    for file in source.items.or_empty() {
         // Upstream reports errors of all items on the source itself.
         validate_downward_file(errors, path, file);
     }
@@ -222,15 +222,15 @@ fn validate_ephemeral(
 
 fn validate_image(errors: &mut Errors, path: &Path<'_>, source: &ImageVolumeSource) {
     const POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
-    if source.reference.given().is_empty() {
+    if source.reference.or_empty().is_empty() {
         errors.required(path.child("reference"), "");
     }
     let path = path.child("pullPolicy");
-    errors.one_of(path, source.pull_policy.given(), POLICIES);
+    errors.one_of(path, source.pull_policy.or_empty(), POLICIES);
 }
 
 fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &CSIVolumeSource) {
-    names::csi_driver(errors, path.child("driver"), &source.driver);
+    names::validate_csi_driver_name(errors, path.child("driver"), &source.driver);
     if let Some(secret) = &source.node_publish_secret_ref {
         if secret.name.is_empty() {
             errors.required(path.child("nodePublishSecretRef.name"), "");
@@ -250,8 +250,8 @@ fn validate_claim_template(
     if let Some(metadata) = &template.metadata {
         let metadata_path = path.child("metadata");
         let annotations = metadata.annotations.as_ref();
-        names::annotations(errors, &metadata_path.child("annotations"), annotations);
-        names::labels(
+        names::validate_annotation_map(errors, &metadata_path.child("annotations"), annotations);
+        names::validate_label_map(
             errors,
             &metadata_path.child("labels"),
             metadata.labels.as_ref(),
@@ -277,7 +277,7 @@ pub fn validate_host_path_type(errors: &mut Errors, path: Path<'_>, kind: Option
         "FileOrCreate",
         "Socket",
     ];
-    errors.one_of_if(path, kind, TYPES);
+    errors.one_of_if_set(path, kind, TYPES);
 }
 
 pub(super) fn validate_mode(errors: &mut Errors, path: Path<'_>, mode: Option<i32>) {
@@ -297,7 +297,7 @@ pub(super) fn validate_items(errors: &mut Errors, path: &Path<'_>, items: &[KeyT
         if item.path.is_empty() {
             errors.required(path.child("path"), "");
         }
-        names::local_nonreserved_path(errors, path.child("path"), &item.path);
+        names::validate_local_nonreserved_path(errors, path.child("path"), &item.path);
         validate_mode(errors, path.child("mode"), item.mode);
     }
 }
@@ -310,7 +310,7 @@ pub(super) fn validate_downward_file(
     if file.path.is_empty() {
         errors.required(path.child("path"), "");
     }
-    names::local_nonreserved_path(errors, path.child("path"), &file.path);
+    names::validate_local_nonreserved_path(errors, path.child("path"), &file.path);
     match (&file.field_ref, &file.resource_field_ref) {
         (Some(reference), other) => {
             validate_field_selector(errors, &path.child("fieldRef"), reference, VOLUME_FIELDS);
@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn every_source_of_the_schema_is_known() {
         let schema = crate::core::pod::KIND.schema();
-        let Some(Schema::Object(volume)) = schema.at(&["spec", "volumes", "[]"]) else {
+        let Some(Schema::Object(volume)) = schema.at_path(&["spec", "volumes", "[]"]) else {
             panic!("a pod has volumes");
         };
         for name in volume.fields.keys().filter(|name| &***name != "name") {

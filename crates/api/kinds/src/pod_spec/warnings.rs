@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::go_quote;
-use kontiki_apimachinery::field_path::{Given, Path};
+use kontiki_apimachinery::field_path::{OrEmpty, Path};
 use kontiki_apimachinery::json::{decode, find};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names::dns1123_label;
@@ -104,7 +104,7 @@ pub fn workload(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
 
 /// Warns if the object's name is not a DNS label. `used_in` says where the name ends up.
 fn name_warning(object: &Value, used_in: &str) -> Option<String> {
-    let name = Meta::of(object).name();
+    let name = Meta::new(object).name();
     let violations = dns1123_label(name);
     (!name.is_empty() && !violations.is_empty()).then(|| {
         format!(
@@ -117,7 +117,7 @@ fn name_warning(object: &Value, used_in: &str) -> Option<String> {
 
 /// The warnings of the template at `path`, such as `spec.template`. An update that keeps the generation gets none.
 pub fn template(new: &Value, old: Option<&Value>, path: &str) -> Vec<String> {
-    let generation = |object: &Value| Meta::of(object).generation();
+    let generation = |object: &Value| Meta::new(object).generation();
     if old.is_some_and(|old| generation(old) == generation(new)) {
         return Vec::new();
     }
@@ -147,11 +147,11 @@ fn pod_spec_warnings(path: &str, annotations: &Annotations, spec: &PodSpec) -> V
     placement::warn_node_labels(&mut warnings, &path, spec);
     let annotations_path = join("metadata.annotations");
     warn_deprecated_annotations(&mut warnings, &annotations_path, annotations, spec);
-    warn_volumes(&mut warnings, &path, spec.volumes.given());
-    paths::warn(&mut warnings, spec.volumes.given());
+    warn_volumes(&mut warnings, &path, spec.volumes.or_empty());
+    paths::warn(&mut warnings, spec.volumes.or_empty());
     warn_duplicates(&mut warnings, &path, spec);
     for (field, list) in [
-        ("initContainers", spec.init_containers.given()),
+        ("initContainers", spec.init_containers.or_empty()),
         ("containers", &spec.containers),
     ] {
         for (path, item) in path.child(field).items(list) {
@@ -210,7 +210,12 @@ fn warn_deprecated_annotations(
     if !has_seccomp && annotations.contains_key(SECCOMP) {
         warn_about(SECCOMP, SECCOMP_WARNING);
     }
-    for container in spec.init_containers.given().iter().chain(&spec.containers) {
+    for container in spec
+        .init_containers
+        .or_empty()
+        .iter()
+        .chain(&spec.containers)
+    {
         let container_level = container.security_context.as_ref();
         let name = format!("{CONTAINER_SECCOMP}{}", container.name);
         let has_seccomp = container_level.is_some_and(|context| context.seccomp_profile.is_some());
@@ -230,7 +235,12 @@ fn warn_app_armor(
         .security_context
         .as_ref()
         .and_then(|context| context.app_armor_profile.as_ref());
-    for container in spec.init_containers.given().iter().chain(&spec.containers) {
+    for container in spec
+        .init_containers
+        .or_empty()
+        .iter()
+        .chain(&spec.containers)
+    {
         let container_level = container
             .security_context
             .as_ref()
@@ -315,14 +325,17 @@ fn warn_fractional_bytes(
 /// Duplicate items of lists that client-side apply merges by key.
 fn warn_duplicates(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
     let mut seen = BTreeSet::new();
-    for (item_path, alias) in path.child("hostAliases").items(spec.host_aliases.given()) {
+    for (item_path, alias) in path
+        .child("hostAliases")
+        .items(spec.host_aliases.or_empty())
+    {
         if !seen.insert(&alias.ip) {
             let ip = go_quote(&alias.ip);
             warnings.push(format!("{}: duplicate ip {ip}", item_path.child("ip")));
         }
     }
     let mut seen = BTreeSet::new();
-    let secrets = spec.image_pull_secrets.given();
+    let secrets = spec.image_pull_secrets.or_empty();
     for (path, secret) in path.child("imagePullSecrets").items(secrets) {
         let mut warn_about = |problem: &str| {
             let name = go_quote(&secret.name);
@@ -339,13 +352,13 @@ fn warn_duplicates(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) 
 
 fn warn_container(warnings: &mut Vec<String>, path: &Path<'_>, container: &Container) {
     let mut seen = BTreeSet::new();
-    for (path, variable) in path.child("env").items(container.env.given()) {
+    for (path, variable) in path.child("env").items(container.env.or_empty()) {
         if seen.insert(&variable.name) {
             continue;
         }
         // A duplicate variable that refers to the previous value extends it intentionally.
         let self_reference = format!("$({})", variable.name);
-        let value = variable.value.given();
+        let value = variable.value.or_empty();
         let extends_previous = value != self_reference && value.contains(&self_reference);
         if !extends_previous || variable.value_from.is_some() {
             warnings.push(format!(

@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::{json, label_selector, names};
 use kontiki_scheme::kind::Column;
 use serde_json::Value;
@@ -56,9 +56,9 @@ pub fn validate_always_running(
     kind: &str,
 ) {
     let Some(spec) = &template.spec else { return };
-    if spec.restart_policy.given() != "Always" {
+    if spec.restart_policy.or_empty() != "Always" {
         let path = path.child("spec.restartPolicy");
-        errors.not_supported(path, spec.restart_policy.given(), &["Always"]);
+        errors.not_supported(path, spec.restart_policy.or_empty(), &["Always"]);
     }
     if spec.active_deadline_seconds.is_some() {
         let detail = format!("activeDeadlineSeconds in {kind} is not Supported");

@@ -20,7 +20,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row: role::row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ClusterRole>()
+    ..BuiltIn::new::<ClusterRole>()
 });
 
 fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {

@@ -31,5 +31,5 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row: role_binding::row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ClusterRoleBinding>()
+    ..BuiltIn::new::<ClusterRoleBinding>()
 });

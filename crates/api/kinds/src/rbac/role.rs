@@ -17,7 +17,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<Role>()
+    ..BuiltIn::new::<Role>()
 });
 
 /// Upstream shows the creation time of roles rather than their age.
@@ -82,7 +82,7 @@ fn validate_rule(rule: &Value, namespaced: bool, path: &str) -> Vec<FieldError> 
 }
 
 pub(crate) fn row(object: &Value, _: u64) -> Vec<Value> {
-    let created = Meta::of(object).creation_timestamp();
+    let created = Meta::new(object).creation_timestamp();
     vec![created.into()]
 }
 

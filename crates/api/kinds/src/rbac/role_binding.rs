@@ -32,7 +32,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<RoleBinding>()
+    ..BuiltIn::new::<RoleBinding>()
 });
 
 /// Defaults the `apiGroup` of the role reference, and of users and groups.
@@ -114,7 +114,7 @@ fn validate_subject(subject: &Value, namespaced: bool, path: &str) -> Vec<FieldE
     let expected_group = match text(subject, "kind") {
         "ServiceAccount" => {
             if !name.is_empty() {
-                let messages = names::subdomain(name, false);
+                let messages = names::name_is_dns_subdomain(name, false);
                 errors.extend(FieldError::invalid_each(
                     &field_path("name"),
                     name,

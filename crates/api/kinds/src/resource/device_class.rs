@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceClassSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given};
-use kontiki_apimachinery::json::{child, into_object, same};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty};
+use kontiki_apimachinery::json::{child_mut, object_mut, semantic_eq};
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
@@ -16,7 +16,7 @@ const MAX_CONFIGS: usize = 32;
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "deviceclass",
     namespaced: false,
-    counts_generation: true,
+    has_generation: true,
     returns_deleted: true,
     hooks: Hooks {
         prepare_create: drop_disabled,
@@ -24,11 +24,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         validate,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<DeviceClass>()
+    ..BuiltIn::new::<DeviceClass>()
 });
 
 fn drop_disabled(class: &mut Value) {
-    if let Some(spec) = child(into_object(class), "spec") {
+    if let Some(spec) = child_mut(object_mut(class), "spec") {
         spec.remove("extendedResourceName");
     }
 }
@@ -39,18 +39,18 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return errors.0;
     };
     let is_unchanged =
-        |field: &str| old.is_some_and(|old| same(&new["spec"][field], &old["spec"][field]));
+        |field: &str| old.is_some_and(|old| semantic_eq(&new["spec"][field], &old["spec"][field]));
     // A stored class may have selectors that do not compile. It must still be possible to change and delete it.
     if !is_unchanged("selectors") {
         claim::validate_selectors(
             &mut errors,
             &SPEC.child("selectors"),
-            spec.selectors.given(),
+            spec.selectors.or_empty(),
         );
     }
     let is_stored = is_unchanged("config");
     let list_path = SPEC.child("config");
-    let configs = spec.config.given();
+    let configs = spec.config.or_empty();
     if check_len(&mut errors, list_path, configs.len(), MAX_CONFIGS) {
         for (i, item) in configs.iter().enumerate() {
             config::validate(

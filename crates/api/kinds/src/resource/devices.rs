@@ -9,41 +9,35 @@ pub const CLAIMS: &str = kontiki_base::resources::RESOURCE_CLAIMS;
 /// The finalizer of an allocated claim.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// The annotation of a claim created from a template, with the claim's name in the pod's `resourceClaims`.
-#[deprecated = "POD_CLAIM=>POD_CLAIM_ANNOTATION later 592900102"]
-pub const POD_CLAIM: &str = "resource.kubernetes.io/pod-claim-name";
+pub const POD_CLAIM_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// The maximum number of pods that a claim can be reserved for.
-#[deprecated = "CONSUMERS=>MAX_CONSUMERS later 592900103"]
-pub const CONSUMERS: usize = 256;
+pub const MAX_CONSUMERS: usize = 256;
 
 /// The CEL variable that holds the device in a selector.
-#[deprecated = "DEVICE=>DEVICE_VARIABLE later 592900104"]
-pub const DEVICE: &str = "device";
+pub const DEVICE_VARIABLE: &str = "device";
 
 /// Compiles the CEL expression of a device selector.
-#[deprecated = "compile=>compile_selector later 592900105"]
-pub fn compile(expression: &str) -> Result<Program, CompileError> {
-    let environment = Environment::new().with(DEVICE, Type::Dyn).with_bind();
-    Program::compile_to(expression, &environment, &[Type::Bool])
+pub fn compile_selector(expression: &str) -> Result<Program, CompileError> {
+    let environment = Environment::new()
+        .with_variable(DEVICE_VARIABLE, Type::Dyn)
+        .with_bind();
+    Program::compile_expecting(expression, &environment, &[Type::Bool])
 }
 
 /// The ResourceClaim that an entry of a pod's `resourceClaims` resolves to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[deprecated = "Behind=>ResolvedClaim later 592900106"]
-pub enum Behind<'a> {
+pub enum ResolvedClaim<'a> {
     /// The name of the claim.
     Claim(&'a str),
     /// The claim has not been created from its template yet.
-    #[deprecated = "Waiting=>Pending later 592900107"]
-    Waiting,
+    Pending,
     /// The pod's status records that no claim is needed.
-    #[deprecated = "Nothing=>NotNeeded later 592900108"]
-    Nothing,
+    NotNeeded,
 }
 
-#[deprecated = "behind=>resolve_claim later 592900109"]
-pub fn behind<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Behind<'a> {
+pub fn resolve_claim<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ResolvedClaim<'a> {
     if let Some(name) = &entry.resource_claim_name {
-        return Behind::Claim(name);
+        return ResolvedClaim::Claim(name);
     }
     let status = pod.status.as_ref();
     let mut statuses = status
@@ -51,16 +45,15 @@ pub fn behind<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> Behind<'a> {
         .flat_map(|status| status.resource_claim_statuses.iter().flatten());
     match statuses.find(|statuses| statuses.name == entry.name) {
         Some(statuses) => match &statuses.resource_claim_name {
-            Some(name) => Behind::Claim(name),
-            None => Behind::Nothing,
+            Some(name) => ResolvedClaim::Claim(name),
+            None => ResolvedClaim::NotNeeded,
         },
-        None => Behind::Waiting,
+        None => ResolvedClaim::Pending,
     }
 }
 
 /// The entries of a pod's `spec.resourceClaims`.
-#[deprecated = "entries=>pod_claims later 592900110"]
-pub fn entries(pod: &Pod) -> &[PodResourceClaim] {
+pub fn pod_claims(pod: &Pod) -> &[PodResourceClaim] {
     let spec = pod.spec.as_ref();
     spec.and_then(|spec| spec.resource_claims.as_deref())
         .unwrap_or_default()
@@ -82,12 +75,12 @@ mod tests {
     use super::*;
 
     fn evaluate(source: &str) -> Result<bool, String> {
-        let program = compile(source).map_err(|error| error.to_string())?;
+        let program = compile_selector(source).map_err(|error| error.to_string())?;
         let device = json!({
             "driver": "gpu.example.com",
             "attributes": {"gpu.example.com": {"model": "a", "cores": 8}},
         });
-        let variables = Variables::new().with(DEVICE, Value::json(&device));
+        let variables = Variables::new().with(DEVICE_VARIABLE, Value::from_json(&device));
         let evaluate = program.evaluate_bool(&variables, &mut Budget::default());
         evaluate.map_err(|error| error.to_string())
     }

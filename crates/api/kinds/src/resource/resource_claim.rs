@@ -3,10 +3,10 @@
 use k8s_openapi::api::resource::v1::{DeviceClaim, ResourceClaim, ResourceClaimStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{child, into_object, list};
+use kontiki_apimachinery::json::{child_mut, list, object_mut};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_base::resources::NAMESPACES;
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
@@ -19,7 +19,7 @@ const ADMIN_LABEL: &str = "resource.kubernetes.io/admin-access";
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "resourceclaim",
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column::text(
@@ -31,18 +31,18 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     returns_deleted: true,
     hooks: Hooks {
         default: |claim| {
-            if let Some(spec) = child(into_object(claim), "spec") {
+            if let Some(spec) = child_mut(object_mut(claim), "spec") {
                 claim::default(spec);
             }
         },
         admit: |new, _, admission| {
             let requests = list(new, "/spec/devices/requests");
-            admit_admin_access(requests, Meta::of(new).namespace(), admission)
+            admit_admin_access(requests, Meta::new(new).namespace(), admission)
         },
         prepare_create: drop_disabled,
         prepare_update: |new, _| drop_disabled(new),
         prepare_status: |new, _| {
-            if let Some(status) = child(into_object(new), "status") {
+            if let Some(status) = child_mut(object_mut(new), "status") {
                 status::drop_disabled(status);
             }
         },
@@ -51,11 +51,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ResourceClaim>()
+    ..BuiltIn::new::<ResourceClaim>()
 });
 
 fn drop_disabled(object: &mut Value) {
-    if let Some(spec) = child(into_object(object), "spec") {
+    if let Some(spec) = child_mut(object_mut(object), "spec") {
         claim::drop_disabled(spec);
     }
 }
@@ -64,7 +64,7 @@ fn drop_disabled(object: &mut Value) {
 pub(crate) fn admit_admin_access(
     requests: &[Value],
     namespace: &str,
-    admission: &Admission<'_>,
+    admission: &AdmissionContext<'_>,
 ) -> Result<(), Denied> {
     let requests_admin_access =
         |request: &Value| request.pointer("/exactly/adminAccess") == Some(&true.into());
@@ -73,7 +73,7 @@ pub(crate) fn admit_admin_access(
     }
     let namespace = admission.objects.get(NAMESPACES, "", namespace);
     let is_allowed = namespace.is_some_and(|namespace| {
-        Meta::of(&namespace)
+        Meta::new(&namespace)
             .labels()
             .any(|label| label == (ADMIN_LABEL, "true"))
     });
@@ -114,14 +114,14 @@ fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
         &new["status"],
         &new_status,
         &old_status,
-        Meta::of(new).is_deleting(),
+        Meta::new(new).is_deleting(),
         &claim::RequestNames::new(&devices),
     );
     errors.0
 }
 
 fn row(claim: &Value, _: u64) -> Vec<Value> {
-    let deleting = Meta::of(claim).is_deleting();
+    let deleting = Meta::new(claim).is_deleting();
     let allocated = claim
         .pointer("/status/allocation")
         .is_some_and(|allocation| !allocation.is_null());

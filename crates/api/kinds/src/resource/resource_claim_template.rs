@@ -3,7 +3,7 @@
 use k8s_openapi::api::resource::v1::{ResourceClaimTemplate, ResourceClaimTemplateSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{Fields, child, into_object, list};
+use kontiki_apimachinery::json::{Fields, child_mut, list, object_mut};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
@@ -20,19 +20,19 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         default: |template| with_claim(template, claim::default),
         admit: |new, _, admission| {
             let requests = list(new, "/spec/spec/devices/requests");
-            admit_admin_access(requests, Meta::of(new).namespace(), admission)
+            admit_admin_access(requests, Meta::new(new).namespace(), admission)
         },
         prepare_create: |template| with_claim(template, claim::drop_disabled),
         prepare_update: |new, _| with_claim(new, claim::drop_disabled),
         validate,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ResourceClaimTemplate>()
+    ..BuiltIn::new::<ResourceClaimTemplate>()
 });
 
 fn with_claim(template: &mut Value, change: fn(&mut Fields)) {
-    let spec = child(into_object(template), "spec");
-    if let Some(claim) = spec.and_then(|spec| child(spec, "spec")) {
+    let spec = child_mut(object_mut(template), "spec");
+    if let Some(claim) = spec.and_then(|spec| child_mut(spec, "spec")) {
         change(claim);
     }
 }
@@ -48,12 +48,12 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     let metadata = spec.metadata.unwrap_or_default();
     let metadata_path = SPEC.child("metadata");
-    names::annotations(
+    names::validate_annotation_map(
         &mut errors,
         &metadata_path.child("annotations"),
         metadata.annotations.as_ref(),
     );
-    names::labels(
+    names::validate_label_map(
         &mut errors,
         &metadata_path.child("labels"),
         metadata.labels.as_ref(),

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::resource::v1::{ResourceSlice, ResourceSliceSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, to_value};
-use kontiki_apimachinery::json::{child, each, into_object, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
+use kontiki_apimachinery::json::{child_mut, items_mut, object_mut, text};
 use kontiki_apimachinery::names;
-use kontiki_apimachinery::names::csi_driver;
+use kontiki_apimachinery::names::validate_csi_driver_name;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
@@ -35,7 +35,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         Column::AGE,
     ],
     selectable: &["spec.nodeName", "spec.driver"],
-    counts_generation: true,
+    has_generation: true,
     returns_deleted: true,
     hooks: Hooks {
         prepare_create: drop_disabled,
@@ -50,14 +50,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         },
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<ResourceSlice>()
+    ..BuiltIn::new::<ResourceSlice>()
 });
 
 fn drop_disabled(slice: &mut Value) {
-    if let Some(spec) = child(into_object(slice), "spec") {
+    if let Some(spec) = child_mut(object_mut(slice), "spec") {
         spec.remove("sharedCounters");
         spec.remove("perDeviceNodeSelection");
-        each(spec, "devices").for_each(device::drop_disabled);
+        items_mut(spec, "devices").for_each(device::drop_disabled);
     }
 }
 
@@ -66,7 +66,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<ResourceSliceSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    csi_driver(&mut errors, SPEC.child("driver"), &spec.driver);
+    validate_csi_driver_name(&mut errors, SPEC.child("driver"), &spec.driver);
     let pool_path = SPEC.child("pool");
     validate_pool_name(&mut errors, pool_path.child("name"), &spec.pool.name);
     if spec.pool.resource_slice_count <= 0 {
@@ -85,7 +85,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     validate_node_selection(&mut errors, &spec);
     let list_path = SPEC.child("devices");
-    let devices = spec.devices.given();
+    let devices = spec.devices.or_empty();
     if check_len(&mut errors, list_path, devices.len(), MAX_DEVICES) {
         let mut seen = BTreeSet::new();
         for (i, item) in devices.iter().enumerate() {

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, to_value};
-use kontiki_apimachinery::json::{decode, ensure, into_object, list, or_pointer};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
+use kontiki_apimachinery::json::{decode, default_if_null, ensure_object, list, object_mut};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csidriver",
     namespaced: false,
     columns: COLUMNS,
-    counts_generation: true,
+    has_generation: true,
     unconditional_update: false,
     returns_deleted: true,
     hooks: Hooks {
@@ -28,7 +28,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<CSIDriver>()
+    ..BuiltIn::new::<CSIDriver>()
 });
 
 const COLUMNS: &[Column] = &[
@@ -58,17 +58,17 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn default(driver: &mut Value) {
-    let spec = ensure(into_object(driver), "spec");
-    or_pointer(spec, "attachRequired", true);
+    let spec = ensure_object(object_mut(driver), "spec");
+    default_if_null(spec, "attachRequired", true);
     for field in [
         "podInfoOnMount",
         "storageCapacity",
         "requiresRepublish",
         "seLinuxMount",
     ] {
-        or_pointer(spec, field, false);
+        default_if_null(spec, field, false);
     }
-    or_pointer(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
+    default_if_null(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
     let modes = spec.get("volumeLifecycleModes").and_then(Value::as_array);
     if modes.is_none_or(Vec::is_empty) {
         spec.insert("volumeLifecycleModes".to_owned(), json!(["Persistent"]));
@@ -99,11 +99,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     let path = SPEC.child("fsGroupPolicy");
     let supported = &["File", "None", "ReadWriteOnceWithFSType"];
-    errors.one_of_if(path, spec.fs_group_policy.as_deref(), supported);
+    errors.one_of_if_set(path, spec.fs_group_policy.as_deref(), supported);
     validate_token_requests(&mut errors, &spec);
     let modes_path = SPEC.child("volumeLifecycleModes");
-    for mode in spec.volume_lifecycle_modes.given() {
-        errors.one_of_if(modes_path, Some(mode), &["Persistent", "Ephemeral"]);
+    for mode in spec.volume_lifecycle_modes.or_empty() {
+        errors.one_of_if_set(modes_path, Some(mode), &["Persistent", "Ephemeral"]);
     }
     if spec.se_linux_mount.is_none() {
         errors.required(SPEC.child("seLinuxMount"), "");
@@ -128,7 +128,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 fn validate_token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
     let list_path = SPEC.child("tokenRequests");
-    let requests = spec.token_requests.given();
+    let requests = spec.token_requests.or_empty();
     let mut audiences = BTreeSet::new();
     for (path, request) in list_path.items(requests) {
         if !audiences.insert(request.audience.as_str()) {
@@ -176,7 +176,7 @@ fn row(driver: &Value, _: u64) -> Vec<Value> {
     let modes = if list(driver, "/spec/volumeLifecycleModes").is_empty() {
         "<none>".to_owned()
     } else {
-        decoded.volume_lifecycle_modes.given().join(",")
+        decoded.volume_lifecycle_modes.or_empty().join(",")
     };
     vec![
         flag("attachRequired", true),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::storage::v1::{CSINode, CSINodeDriver};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::names::{csi_driver, label_name};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::names::{validate_csi_driver_name, validate_label_key};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -34,7 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<CSINode>()
+    ..BuiltIn::new::<CSINode>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -78,7 +78,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_driver(errors: &mut Errors, path: &Path<'_>, driver: &CSINodeDriver, max_id: usize) {
-    csi_driver(errors, path.child("name"), &driver.name);
+    validate_csi_driver_name(errors, path.child("name"), &driver.name);
     let id_path = path.child("nodeID");
     if driver.node_id.is_empty() {
         errors.required(id_path, "");
@@ -90,16 +90,16 @@ fn validate_driver(errors: &mut Errors, path: &Path<'_>, driver: &CSINodeDriver,
         .allocatable
         .as_ref()
         .and_then(|allocatable| allocatable.count);
-    errors.nonnegative_if(path.child("allocatable.count"), count);
+    errors.nonnegative_if_set(path.child("allocatable.count"), count);
     let mut keys = BTreeSet::new();
-    for key in driver.topology_keys.given() {
+    for key in driver.topology_keys.or_empty() {
         if key.is_empty() {
             errors.required(*path, "");
         }
         if !keys.insert(key) {
             errors.duplicate(*path, key.as_str());
         }
-        label_name(errors, *path, key);
+        validate_label_key(errors, *path, key);
     }
 }
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::TopologySelectorTerm;
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{into_object, list, or_pointer, same, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{default_if_null, list, object_mut, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
-use kontiki_apimachinery::names::label_name;
+use kontiki_apimachinery::names::validate_label_key;
 use kontiki_base::resources::STORAGE_CLASSES;
-use kontiki_scheme::admission::Objects;
+use kontiki_scheme::admission::ObjectReader;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use kontiki_scheme::table;
 use serde_json::Value;
@@ -64,18 +64,18 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<StorageClass>()
+    ..BuiltIn::new::<StorageClass>()
 });
 
 /// The class for claims that specify none. Of several defaults the newest wins, then the first by name.
-pub(crate) fn default_class(objects: &dyn Objects) -> Option<Arc<Value>> {
+pub(crate) fn default_class(objects: &dyn ObjectReader) -> Option<Arc<Value>> {
     let is_default = |class: &Arc<Value>| {
-        Meta::of(class)
+        Meta::new(class)
             .annotations()
             .any(|(key, value)| DEFAULT_ANNOTATIONS.contains(&key) && value == "true")
     };
     let newest_first = |class: &Arc<Value>| {
-        let meta = Meta::of(class);
+        let meta = Meta::new(class);
         let created = kontiki_apimachinery::time::parse(meta.creation_timestamp());
         (Reverse(created), meta.name().to_owned())
     };
@@ -87,9 +87,9 @@ pub(crate) fn default_class(objects: &dyn Objects) -> Option<Arc<Value>> {
 }
 
 fn default(class: &mut Value) {
-    let fields = into_object(class);
-    or_pointer(fields, "reclaimPolicy", "Delete");
-    or_pointer(fields, "volumeBindingMode", "Immediate");
+    let fields = object_mut(class);
+    default_if_null(fields, "reclaimPolicy", "Delete");
+    default_if_null(fields, "volumeBindingMode", "Immediate");
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -99,17 +99,17 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     validate_driver_name(&mut errors, Path::root("provisioner"), &class.provisioner);
     validate_parameters(&mut errors, class.parameters.as_ref(), true);
-    let policy = class.reclaim_policy.given();
+    let policy = class.reclaim_policy.or_empty();
     if !policy.is_empty() {
         let path = Path::root("reclaimPolicy");
-        errors.one_of_if(path, Some(policy), &["Delete", "Retain"]);
+        errors.one_of_if_set(path, Some(policy), &["Delete", "Retain"]);
     }
-    errors.one_of_if(
+    errors.one_of_if_set(
         Path::root("volumeBindingMode"),
         class.volume_binding_mode.as_deref(),
         &["Immediate", "WaitForFirstConsumer"],
     );
-    validate_topologies(&mut errors, class.allowed_topologies.given());
+    validate_topologies(&mut errors, class.allowed_topologies.or_empty());
     if let Some(old) = old {
         for field in ["parameters", "provisioner", "reclaimPolicy"] {
             forbid_change(&mut errors, field, new, old);
@@ -125,7 +125,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 pub(crate) fn forbid_change(errors: &mut Errors, field: &str, new: &Value, old: &Value) {
-    if !same(&new[field], &old[field]) {
+    if !semantic_eq(&new[field], &old[field]) {
         let detail = format!("updates to {field} are forbidden.");
         errors.forbidden(Path::root(field), detail);
     }
@@ -170,7 +170,7 @@ fn validate_topologies(errors: &mut Errors, topologies: &[TopologySelectorTerm])
         let path = list_path.index(i);
         let expressions_path = path.child("matchLabelExpressions");
         let mut term_values: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-        for (i, requirement) in term.match_label_expressions.given().iter().enumerate() {
+        for (i, requirement) in term.match_label_expressions.or_empty().iter().enumerate() {
             let path = expressions_path.index(i);
             let values_path = path.child("values");
             if requirement.values.is_empty() {
@@ -182,7 +182,7 @@ fn validate_topologies(errors: &mut Errors, topologies: &[TopologySelectorTerm])
                     errors.duplicate(values_path.index(i), value.as_str());
                 }
             }
-            label_name(errors, path.child("key"), &requirement.key);
+            validate_label_key(errors, path.child("key"), &requirement.key);
             if term_values.insert(&requirement.key, values).is_some() {
                 errors.duplicate(path.child("key"), requirement.key.as_str());
             }
@@ -211,7 +211,7 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
 
 /// The name cell of a class, marked `(default)` if one of `annotations` is `true`.
 pub(crate) fn name_cell(class: &Value, annotations: &[&str]) -> Value {
-    let meta = Meta::of(class);
+    let meta = Meta::new(class);
     let is_default = |key: &&str| meta.annotation(key) == Some("true");
     if annotations.iter().any(is_default) {
         format!("{} (default)", meta.name()).into()

@@ -8,7 +8,7 @@ use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_apimachinery::names;
-use kontiki_apimachinery::names::csi_driver;
+use kontiki_apimachinery::names::validate_csi_driver_name;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
@@ -21,7 +21,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "volumeattachment",
     namespaced: false,
     subresources: &[Subresource::Status],
-    status_metadata: StatusMetadata::Kept,
+    status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
         Column {
@@ -54,7 +54,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<VolumeAttachment>()
+    ..BuiltIn::new::<VolumeAttachment>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -81,7 +81,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.check(SPEC.child("nodeName"), node, names::dns1123_subdomain);
     validate_status_fields(&mut errors, new, old);
     let Some(old) = old else {
-        csi_driver(&mut errors, attacher_path, &spec.attacher);
+        validate_csi_driver_name(&mut errors, attacher_path, &spec.attacher);
         if let Some(volume) = volume {
             errors.check(name_path, volume, names::dns1123_subdomain);
         }

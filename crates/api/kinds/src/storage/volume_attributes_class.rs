@@ -33,7 +33,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         row,
         ..Hooks::NONE
     },
-    ..BuiltIn::of::<VolumeAttributesClass>()
+    ..BuiltIn::new::<VolumeAttributesClass>()
 });
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {

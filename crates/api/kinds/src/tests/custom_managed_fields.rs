@@ -1,6 +1,6 @@
 //! Managed fields of custom kinds.
 
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::managed_fields::FieldManager;
 use serde_json::json;
 
 use crate::served::Kinds;
@@ -18,11 +18,11 @@ fn create_owns_its_fields_but_not_metadata_itself() {
             "conditions": [{"type": "Established", "status": "True"}]},
     });
     let read = || Some(definition.clone());
-    let kinds = Kinds::built_in().with([("widgets.example.com", 1, read)]);
+    let kinds = Kinds::built_in().with_definitions([("widgets.example.com", 1, read)]);
     let kind = kinds.by_path("example.com", "v1", "widgets").unwrap();
     let mut widget = json!({"apiVersion": "example.com/v1", "kind": "Widget",
             "metadata": {"name": "a", "labels": {"x": "1"}}, "spec": {"size": 1}});
-    Writer::new(kind, "me", "t").update(None, &mut widget);
+    FieldManager::new(kind, "me", "t").update(None, &mut widget);
     assert_eq!(
         widget["metadata"]["managedFields"][0]["fieldsV1"],
         json!({"f:metadata": {"f:labels": {".": {}, "f:x": {}}}, "f:spec": {".": {}, "f:size": {}}})

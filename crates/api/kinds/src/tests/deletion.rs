@@ -10,9 +10,9 @@ use crate::core::pod;
 fn running_pod_is_kept_for_its_grace_period() {
     let mut running = json!({"kind": "Pod", "metadata": {"name": "a"}, "spec": {"nodeName": "n"}});
     let mut pending = json!({"kind": "Pod", "metadata": {"name": "b"}, "spec": {}});
-    mark(&pod::KIND, &mut pending, None, 0);
+    mark_deleted(&pod::KIND, &mut pending, None, 0);
     assert!(
-        is_finished(&pending),
+        is_finalized(&pending),
         "an unscheduled pod is deleted immediately"
     );
     let running_grace = [
@@ -23,11 +23,11 @@ fn running_pod_is_kept_for_its_grace_period() {
         (Some(0), 0),
     ];
     for (grace, remaining) in running_grace {
-        mark(&pod::KIND, &mut running, grace, 0);
+        mark_deleted(&pod::KIND, &mut running, grace, 0);
         let metadata = &running["metadata"];
         assert_eq!(metadata["deletionGracePeriodSeconds"], remaining);
         let end = metadata["deletionTimestamp"].as_str().unwrap();
         assert_eq!(time::parse(end), Some(remaining * 1000));
-        assert_eq!(is_finished(&running), remaining == 0);
+        assert_eq!(is_finalized(&running), remaining == 0);
     }
 }

@@ -1,23 +1,23 @@
 //! The `managedFields` entries that updates and server-side apply produce.
 
 use kontiki_scheme::kind::{Kind, Subresource};
-use kontiki_scheme::managed_fields::{Writer, equal_but_times};
+use kontiki_scheme::managed_fields::{FieldManager, equal_ignoring_timestamps};
 use serde_json::{Value, json};
 
 use crate::built_in::{by_path, by_resource};
 
 const CONTROLLER: &str = "kube-controller-manager";
 
-fn writer<'a>(resource: &str, manager: &'a str, time: &'a str) -> Writer<'a> {
-    Writer::new(kind(resource), manager, time)
+fn writer<'a>(resource: &str, manager: &'a str, time: &'a str) -> FieldManager<'a> {
+    FieldManager::new(kind(resource), manager, time)
 }
 
 fn kind(resource: &str) -> &'static Kind {
     by_resource(resource).unwrap()
 }
 
-fn status_writer<'a>(resource: &str, manager: &'a str, time: &'a str) -> Writer<'a> {
-    writer(resource, manager, time).to(Some(Subresource::Status))
+fn status_writer<'a>(resource: &str, manager: &'a str, time: &'a str) -> FieldManager<'a> {
+    writer(resource, manager, time).with_subresource(Some(Subresource::Status))
 }
 
 /// (manager, subresource, time) of each entry, in order.
@@ -115,7 +115,7 @@ fn write_of_spec_and_status_gets_an_entry_for_each() {
     new["status"]["replicas"] = json!(1);
     new["spec"]["replicas"] = json!(1);
     new["metadata"]["generation"] = json!(2);
-    writer("replicasets.apps", "m", "t2").update_parts(&old, &mut new);
+    writer("replicasets.apps", "m", "t2").update_with_status(&old, &mut new);
     assert_eq!(owned(&new, "m", ""), &json!({"f:spec": {"f:replicas": {}}}));
     assert_eq!(
         owned(&new, "m", "status"),
@@ -133,7 +133,7 @@ fn comparison_ignores_entry_times() {
     let old = replica_set();
     let mut new = old.clone();
     new["metadata"]["managedFields"][0]["time"] = json!("t9");
-    assert!(equal_but_times(&old, &new) && equal_but_times(&old, &old));
+    assert!(equal_ignoring_timestamps(&old, &new) && equal_ignoring_timestamps(&old, &old));
     for path in [
         "/spec/replicas",
         "/metadata/name",
@@ -141,10 +141,10 @@ fn comparison_ignores_entry_times() {
     ] {
         let mut other = new.clone();
         *other.pointer_mut(path).unwrap() = json!("x");
-        assert!(!equal_but_times(&old, &other), "{path}");
+        assert!(!equal_ignoring_timestamps(&old, &other), "{path}");
     }
     new["metadata"]["managedFields"] = json!([]);
-    assert!(!equal_but_times(&old, &new));
+    assert!(!equal_ignoring_timestamps(&old, &new));
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn an_applier_conflicts_with_the_controller_that_set_the_field() {
     let previous = live.clone();
     live["status"]["replicas"] = json!(2);
     status_writer("replicasets.apps", CONTROLLER, "t2").update(Some(&previous), &mut live);
-    let applier = applier.to(Some(Subresource::Status));
+    let applier = applier.with_subresource(Some(Subresource::Status));
     assert_eq!(
         applier
             .apply(Some(&live), &status, false)
@@ -286,7 +286,7 @@ fn each_manager_owns_fields_in_its_own_api_version() {
     let mut live = json!({"apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler",
         "metadata": {"name": "web"},
         "spec": {"maxReplicas": 3, "targetCPUUtilizationPercentage": 40}});
-    Writer::new(v1, "old", "t1").update(None, &mut live);
+    FieldManager::new(v1, "old", "t1").update(None, &mut live);
     let mut stale = live["metadata"]["managedFields"][0].clone();
     (stale["manager"], stale["apiVersion"]) = (json!("gone"), json!("autoscaling/v2beta1"));
     v1.to_stored(&mut live);
@@ -300,7 +300,7 @@ fn each_manager_owns_fields_in_its_own_api_version() {
         .as_array_mut()
         .unwrap()
         .push(stale);
-    Writer::new(v2, "new", "t2").update(Some(&live), &mut new);
+    FieldManager::new(v2, "new", "t2").update(Some(&live), &mut new);
     let names: Vec<&str> = managers(&new).iter().map(|(name, ..)| *name).collect();
     assert_eq!(
         names,
@@ -314,7 +314,7 @@ fn each_manager_owns_fields_in_its_own_api_version() {
 
     let config = json!({"apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
         "metadata": {"name": "web"}, "spec": {"metrics": metric(50)}});
-    let applier = Writer::new(v2, "me", "t2");
+    let applier = FieldManager::new(v2, "me", "t2");
     assert_eq!(
         applier
             .apply(Some(&live), &config, false)
@@ -337,13 +337,13 @@ fn apply_in_another_version_removes_omitted_fields() {
     };
     let old = json!({"maxReplicas": 9, "minReplicas": 4, "targetCPUUtilizationPercentage": 40});
     let old = config("autoscaling/v1", old);
-    let mut live = Writer::new(v1, "me", "t1")
+    let mut live = FieldManager::new(v1, "me", "t1")
         .apply(None, &old, false)
         .unwrap();
     v1.to_stored(&mut live);
     assert_eq!(live["spec"]["minReplicas"], 4);
     let new = config("autoscaling/v2", json!({"maxReplicas": 9}));
-    let applied = Writer::new(v2, "me", "t2")
+    let applied = FieldManager::new(v2, "me", "t2")
         .apply(Some(&live), &new, false)
         .unwrap();
     assert_eq!(managers(&applied), [("me", "", "t2")]);

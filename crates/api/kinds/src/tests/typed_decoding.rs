@@ -28,23 +28,23 @@ fn skeleton(schema: &Schema) -> Value {
 fn is_typed(schema: &Schema) -> bool {
     !matches!(
         schema,
-        Schema::Any | Schema::Deduced | Schema::Later(_) | Schema::Either(_)
+        Schema::Any | Schema::Deduced | Schema::Recursive(_) | Schema::RecursiveOrAny(_)
     )
 }
 
 #[test]
 fn every_accepted_object_decodes_into_its_rust_type() {
     // Kinds that are computed when they are read are never sent by clients.
-    for kind in KINDS.iter().filter(|kind| !kind.is_observed()) {
+    for kind in KINDS.iter().filter(|kind| !kind.is_virtual()) {
         let Kind::BuiltIn(built_in) = kind else {
             panic!("{kind:?}")
         };
         let mut object = skeleton(kind.schema());
-        assert_eq!(kind.check(&mut object), Ok(Vec::new()), "{kind:?}");
-        let read = (built_in.read)(&object);
+        assert_eq!(kind.prune(&mut object), Ok(Vec::new()), "{kind:?}");
+        let read = (built_in.try_decode)(&object);
         assert!(read.is_ok(), "{kind:?} as sent: {read:?}");
         kind.default(&mut object);
-        let read = (built_in.read)(&object);
+        let read = (built_in.try_decode)(&object);
         assert!(read.is_ok(), "{kind:?} with defaults: {read:?}");
     }
 }

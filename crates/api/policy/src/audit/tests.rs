@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 fn policy(rules: Value) -> Policy {
-    Policy::read(json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules}))
+    Policy::from_json(json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules}))
         .unwrap()
 }
 
@@ -103,7 +103,7 @@ fn rules_match_like_upstream() {
 
 #[test]
 fn first_matching_rule_applies_and_omitted_stages_combine() {
-    let policy = Policy::read(json!({
+    let policy = Policy::from_json(json!({
         "apiVersion": "audit.k8s.io/v1", "kind": "Policy", "metadata": {"name": "x"},
         "omitStages": ["RequestReceived"], "omitManagedFields": true,
         "rules": [
@@ -166,11 +166,11 @@ fn invalid_policies_are_rejected() {
         (json!({"level": "None", "resources": [{"group": "Apps"}]}), "rules[0].resources[0].group: Invalid value: \"Apps\""),
     ] {
         let tree = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": [rule]});
-        let error = Policy::read(tree).unwrap_err();
+        let error = Policy::from_json(tree).unwrap_err();
         assert!(error.contains(expected) && !error.contains('\n'), "{error}");
     }
     let error =
-        Policy::read(json!({"apiVersion": "audit.k8s.io/v1beta1", "kind": "Policie"})).unwrap_err();
+        Policy::from_json(json!({"apiVersion": "audit.k8s.io/v1beta1", "kind": "Policie"})).unwrap_err();
     assert!(
         error.contains("apiVersion: Unsupported value: \"audit.k8s.io/v1beta1\""),
         "{error}"

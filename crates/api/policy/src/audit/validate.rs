@@ -68,7 +68,7 @@ fn validate_urls(errors: &mut Vec<FieldError>, path: &str, rule: &Rule) {
 
 fn validate_resources(errors: &mut Vec<FieldError>, path: &str, group: &GroupResources) {
     if !group.group.is_empty() {
-        for detail in kontiki_apimachinery::names::subdomain(&group.group, false) {
+        for detail in kontiki_apimachinery::names::name_is_dns_subdomain(&group.group, false) {
             let path = format!("{path}.group");
             errors.push(FieldError::invalid(path, group.group.as_str(), detail));
         }

@@ -8,7 +8,7 @@ use super::visit::{
     ContainerView, container_names_where, containers, describe_containers, describe_offenders,
     plural, quoted, quoted_set, violation,
 };
-use super::{Check, Checked, Violation};
+use super::{Check, PodView, Violation};
 
 pub(super) const CHECKS: &[Check] = &[
     check("appArmorProfile", &[(0, app_armor)]),
@@ -48,7 +48,7 @@ type CheckResult = Option<Violation>;
 
 const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-fn app_armor(pod: &Checked<'_>) -> CheckResult {
+fn app_armor(pod: &PodView<'_>) -> CheckResult {
     let is_bad = |kind: &str| !matches!(kind, "RuntimeDefault" | "Localhost");
     let mut forbidden = BTreeSet::new();
     let security = pod.spec.security_context.as_ref();
@@ -111,7 +111,7 @@ const DEFAULT_CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-fn capabilities(pod: &Checked<'_>) -> CheckResult {
+fn capabilities(pod: &PodView<'_>) -> CheckResult {
     let added = |container: &ContainerView<'_>| -> Vec<String> {
         let capabilities = container
             .security
@@ -138,7 +138,7 @@ fn capabilities(pod: &Checked<'_>) -> CheckResult {
     )
 }
 
-fn host_namespaces(pod: &Checked<'_>) -> CheckResult {
+fn host_namespaces(pod: &PodView<'_>) -> CheckResult {
     let shared: Vec<&str> = [
         (pod.spec.host_network, "hostNetwork=true"),
         (pod.spec.host_pid, "hostPID=true"),
@@ -154,7 +154,7 @@ fn host_namespaces(pod: &Checked<'_>) -> CheckResult {
     violation("host namespaces", shared.join(", "))
 }
 
-fn host_paths(pod: &Checked<'_>) -> CheckResult {
+fn host_paths(pod: &PodView<'_>) -> CheckResult {
     let names: Vec<&str> = pod
         .spec
         .volumes
@@ -170,7 +170,7 @@ fn host_paths(pod: &Checked<'_>) -> CheckResult {
     violation("hostPath volumes", format!("{noun} {}", quoted(names)))
 }
 
-fn host_ports(pod: &Checked<'_>) -> CheckResult {
+fn host_ports(pod: &PodView<'_>) -> CheckResult {
     let ports = |container: &ContainerView<'_>| -> Vec<String> {
         container
             .ports
@@ -195,7 +195,7 @@ fn host_ports(pod: &Checked<'_>) -> CheckResult {
     violation("hostPort", detail)
 }
 
-fn hosts(pod: &Checked<'_>) -> CheckResult {
+fn hosts(pod: &PodView<'_>) -> CheckResult {
     let named = |http: Option<&HTTPGetAction>, tcp: Option<&TCPSocketAction>| {
         let http = http.and_then(|action| action.host.clone());
         let tcp = tcp.and_then(|action| action.host.clone());
@@ -241,7 +241,7 @@ fn hosts(pod: &Checked<'_>) -> CheckResult {
     violation("probe or lifecycle host", detail)
 }
 
-fn privileged(pod: &Checked<'_>) -> CheckResult {
+fn privileged(pod: &PodView<'_>) -> CheckResult {
     let names = container_names_where(pod.spec, |container| {
         container.security.and_then(|context| context.privileged) == Some(true)
     });
@@ -253,7 +253,7 @@ fn privileged(pod: &Checked<'_>) -> CheckResult {
     violation("privileged", detail)
 }
 
-pub(super) fn proc_mount(pod: &Checked<'_>) -> CheckResult {
+pub(super) fn proc_mount(pod: &PodView<'_>) -> CheckResult {
     let mount = |container: &ContainerView<'_>| {
         let mount = container.security?.proc_mount.clone()?;
         (mount != "Default").then_some(mount)
@@ -270,7 +270,7 @@ pub(super) fn proc_mount(pod: &Checked<'_>) -> CheckResult {
     violation("procMount", detail)
 }
 
-fn proc_mount_35(pod: &Checked<'_>) -> CheckResult {
+fn proc_mount_35(pod: &PodView<'_>) -> CheckResult {
     if has_user_namespace(pod.spec) {
         return None;
     }
@@ -290,15 +290,15 @@ const SELINUX_TYPES: [&str; 5] = [
     "container_engine_t",
 ];
 
-fn selinux_0(pod: &Checked<'_>) -> CheckResult {
+fn selinux_0(pod: &PodView<'_>) -> CheckResult {
     selinux(pod, &SELINUX_TYPES[..4])
 }
 
-fn selinux_31(pod: &Checked<'_>) -> CheckResult {
+fn selinux_31(pod: &PodView<'_>) -> CheckResult {
     selinux(pod, &SELINUX_TYPES)
 }
 
-fn selinux(pod: &Checked<'_>, allowed: &[&str]) -> CheckResult {
+fn selinux(pod: &PodView<'_>, allowed: &[&str]) -> CheckResult {
     let bad_type = |options: &SELinuxOptions| {
         let kind = options.type_.clone().unwrap_or_default();
         (!allowed.contains(&kind.as_str())).then_some(kind)
@@ -339,7 +339,7 @@ fn selinux(pod: &Checked<'_>, allowed: &[&str]) -> CheckResult {
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
-fn seccomp_annotations(pod: &Checked<'_>) -> CheckResult {
+fn seccomp_annotations(pod: &PodView<'_>) -> CheckResult {
     let is_allowed = |value: &str| {
         matches!(value, "runtime/default" | "docker/default") || value.starts_with("localhost/")
     };
@@ -365,7 +365,7 @@ pub(super) fn is_allowed_seccomp_type(kind: &str) -> bool {
     matches!(kind, "RuntimeDefault" | "Localhost")
 }
 
-pub(super) fn seccomp(pod: &Checked<'_>) -> CheckResult {
+pub(super) fn seccomp(pod: &PodView<'_>) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
     let pod_level = security
         .and_then(|security| security.seccomp_profile.as_ref())
@@ -403,23 +403,23 @@ const SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-fn sysctls_0(pod: &Checked<'_>) -> CheckResult {
+fn sysctls_0(pod: &PodView<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS[..5])
 }
 
-fn sysctls_27(pod: &Checked<'_>) -> CheckResult {
+fn sysctls_27(pod: &PodView<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS[..6])
 }
 
-fn sysctls_29(pod: &Checked<'_>) -> CheckResult {
+fn sysctls_29(pod: &PodView<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS[..10])
 }
 
-fn sysctls_32(pod: &Checked<'_>) -> CheckResult {
+fn sysctls_32(pod: &PodView<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS)
 }
 
-fn sysctls(pod: &Checked<'_>, allowed: &[&str]) -> CheckResult {
+fn sysctls(pod: &PodView<'_>, allowed: &[&str]) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
     let set = security
         .and_then(|security| security.sysctls.as_ref())
@@ -433,7 +433,7 @@ fn sysctls(pod: &Checked<'_>, allowed: &[&str]) -> CheckResult {
     violation("forbidden sysctls", forbidden.join(", "))
 }
 
-fn host_process(pod: &Checked<'_>) -> CheckResult {
+fn host_process(pod: &PodView<'_>) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
     let pod_level = security
         .and_then(|security| security.windows_options.as_ref())

@@ -9,7 +9,7 @@ use super::visit::{
     ContainerView, container_names_where, containers, describe_containers, describe_offenders,
     plural, quoted, quoted_set, violation,
 };
-use super::{Check, CheckFn, Checked, Violation};
+use super::{Check, CheckFn, PodView, Violation};
 
 pub(super) const CHECKS: &[Check] = &[
     check(
@@ -52,11 +52,11 @@ const fn check(
 type CheckResult = Option<Violation>;
 
 /// Windows pods are exempt from some checks, because validation forbids the fields that those require.
-fn is_windows(pod: &Checked<'_>) -> bool {
+fn is_windows(pod: &PodView<'_>) -> bool {
     pod.spec.os.as_ref().is_some_and(|os| os.name == "windows")
 }
 
-fn escalation(pod: &Checked<'_>) -> CheckResult {
+fn escalation(pod: &PodView<'_>) -> CheckResult {
     let names = container_names_where(pod.spec, |container| {
         let allowed = container
             .security
@@ -71,11 +71,11 @@ fn escalation(pod: &Checked<'_>) -> CheckResult {
     violation("allowPrivilegeEscalation != false", detail)
 }
 
-fn escalation_25(pod: &Checked<'_>) -> CheckResult {
+fn escalation_25(pod: &PodView<'_>) -> CheckResult {
     escalation(pod).filter(|_| !is_windows(pod))
 }
 
-fn capabilities(pod: &Checked<'_>) -> CheckResult {
+fn capabilities(pod: &PodView<'_>) -> CheckResult {
     let container_level = |container: &ContainerView<'_>| container.security?.capabilities.clone();
     let drops_all = |container: &ContainerView<'_>| {
         let dropped = container_level(container)
@@ -115,11 +115,11 @@ fn capabilities(pod: &Checked<'_>) -> CheckResult {
     violation("unrestricted capabilities", details.join("; "))
 }
 
-fn capabilities_25(pod: &Checked<'_>) -> CheckResult {
+fn capabilities_25(pod: &PodView<'_>) -> CheckResult {
     capabilities(pod).filter(|_| !is_windows(pod))
 }
 
-fn volumes(pod: &Checked<'_>) -> CheckResult {
+fn volumes(pod: &PodView<'_>) -> CheckResult {
     let forbidden: Vec<(&str, &str)> = pod
         .spec
         .volumes
@@ -190,7 +190,7 @@ fn restricted_type(volume: &Volume) -> Option<&'static str> {
     Some(present.next().map_or("unknown", |(_, kind)| kind))
 }
 
-fn non_root(pod: &Checked<'_>) -> CheckResult {
+fn non_root(pod: &PodView<'_>) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
     let pod_level = security.and_then(|security| security.run_as_non_root);
     let container_level = |container: &ContainerView<'_>| container.security?.run_as_non_root;
@@ -213,11 +213,11 @@ fn non_root(pod: &Checked<'_>) -> CheckResult {
     violation(reason, detail)
 }
 
-fn non_root_35(pod: &Checked<'_>) -> CheckResult {
+fn non_root_35(pod: &PodView<'_>) -> CheckResult {
     non_root(pod).filter(|_| !has_user_namespace(pod.spec))
 }
 
-fn user(pod: &Checked<'_>) -> CheckResult {
+fn user(pod: &PodView<'_>) -> CheckResult {
     let security = pod.spec.security_context.as_ref();
     let pod_level = security.and_then(|security| security.run_as_user);
     let names = container_names_where(pod.spec, |container| {
@@ -228,11 +228,11 @@ fn user(pod: &Checked<'_>) -> CheckResult {
     violation("runAsUser=0", detail)
 }
 
-fn user_35(pod: &Checked<'_>) -> CheckResult {
+fn user_35(pod: &PodView<'_>) -> CheckResult {
     user(pod).filter(|_| !has_user_namespace(pod.spec))
 }
 
-fn seccomp(pod: &Checked<'_>) -> CheckResult {
+fn seccomp(pod: &PodView<'_>) -> CheckResult {
     if let Some(explicit) = baseline::seccomp(pod) {
         return Some(explicit);
     }
@@ -259,6 +259,6 @@ fn seccomp(pod: &Checked<'_>) -> CheckResult {
     )
 }
 
-fn seccomp_25(pod: &Checked<'_>) -> CheckResult {
+fn seccomp_25(pod: &PodView<'_>) -> CheckResult {
     seccomp(pod).filter(|_| !is_windows(pod))
 }

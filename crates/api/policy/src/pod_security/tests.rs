@@ -12,7 +12,7 @@ fn violations_of(standard: &str, annotations: Value, spec: Value) -> String {
     };
     let annotations = serde_json::from_value(annotations).unwrap();
     let spec: PodSpec = serde_json::from_value(spec).unwrap();
-    let pod = Checked {
+    let pod = PodView {
         annotations: &annotations,
         spec: &spec,
     };
@@ -197,7 +197,7 @@ fn legacy_annotations_are_checked() {
 
 #[test]
 fn policy_is_parsed_from_namespace_labels() {
-    let of_labels = |labels: Value| Policy::of_labels(&json!({"metadata": {"labels": labels}}));
+    let of_labels = |labels: Value| Policy::from_labels(&json!({"metadata": {"labels": labels}}));
     let details = |labels: Value| {
         let (policy, errors) = of_labels(labels);
         assert_eq!(errors, []);

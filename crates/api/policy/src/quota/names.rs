@@ -88,8 +88,7 @@ fn is_extended_resource(name: &str) -> bool {
 }
 
 /// The API resources whose objects count against any of `names`.
-#[deprecated = "counted=>counted_resources later 592900125"]
-pub fn counted<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
+pub fn counted_resources<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
     const TYPED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
     let resource = |name: &str| {
         let typed = TYPED.iter().find(|resource| matches(resource, name));

@@ -3,7 +3,7 @@
 use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, PodAffinityTerm, PodSpec, ResourceQuota,
 };
-use kontiki_apimachinery::field_path::Given;
+use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_kinds::core::pod::qos_class;
 
 use super::Subject;
@@ -54,7 +54,7 @@ fn covers_pod(scope: &Scope<'_>, pod: &Pod) -> bool {
         "NotTerminating" => !is_terminating,
         "BestEffort" => is_best_effort(),
         "NotBestEffort" => !is_best_effort(),
-        "PriorityClass" => selects(scope, spec.priority_class_name.given()),
+        "PriorityClass" => selects(scope, spec.priority_class_name.or_empty()),
         "CrossNamespacePodAffinity" => has_cross_namespace_affinity(spec),
         _ => false,
     }
@@ -84,7 +84,7 @@ fn has_cross_namespace_affinity(spec: &PodSpec) -> bool {
         return false;
     };
     let crosses_namespaces = |term: &PodAffinityTerm| {
-        !term.namespaces.given().is_empty() || term.namespace_selector.is_some()
+        !term.namespaces.or_empty().is_empty() || term.namespace_selector.is_some()
     };
     let pod_affinity = affinity.pod_affinity.as_ref();
     let anti_affinity = affinity.pod_anti_affinity.as_ref();

@@ -29,11 +29,11 @@ fn update(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<Charge>, String> {
-    let new = Owned::of(resource, new);
-    let old = old.map(|old| Owned::of(resource, old));
+    let new = OwnedSubject::decode(resource, new);
+    let old = old.map(|old| OwnedSubject::decode(resource, old));
     let change = Change {
         new: new.subject(),
-        old: old.as_ref().map(Owned::subject),
+        old: old.as_ref().map(OwnedSubject::subject),
     };
     let quotas: Vec<&ResourceQuota> = quotas.iter().collect();
     charge(&quotas, &change, NOW_MS)
@@ -73,7 +73,7 @@ fn usage_matches_upstream() {
         ("secrets", json!({}), "count/secrets=1 secrets=1"),
         ("jobs.batch", json!({}), "count/jobs.batch=1"),
     ] {
-        let usage = Owned::of(resource, &object).subject().usage(NOW_MS);
+        let usage = OwnedSubject::decode(resource, &object).subject().usage(NOW_MS);
         assert_eq!(formatted(&usage), expected, "{object}");
     }
 }
@@ -245,12 +245,12 @@ fn scopes_select_pods() {
         (scopes(json!(["CrossNamespacePodAffinity"])), &high, false),
     ] {
         let quota = quota(spec.clone(), json!({}), json!({}));
-        let pod = Owned::of("pods", pod);
+        let pod = OwnedSubject::decode("pods", pod);
         assert_eq!(pod.subject().is_in_scope(&quota), expected, "{spec}");
     }
     let scoped = quota(scopes(json!(["BestEffort"])), json!({}), json!({}));
     assert!(
-        !Owned::of("services", &json!({}))
+        !OwnedSubject::decode("services", &json!({}))
             .subject()
             .is_in_scope(&scoped)
     );
@@ -266,7 +266,7 @@ fn quota_names_map_to_counted_resources() {
         "configmaps",
         "requests.example.com/gpu",
     ];
-    let counted: Vec<String> = counted(names.into_iter()).into_iter().collect();
+    let counted: Vec<String> = counted_resources(names.into_iter()).into_iter().collect();
     assert_eq!(
         counted,
         [

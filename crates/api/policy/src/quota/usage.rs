@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::{Container, PersistentVolumeClaim, Pod, Service, ServicePort};
 use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::pod::resources::is_hugepages;
-use kontiki_apimachinery::pod::totals::{Amounts, amounts, limits, requests};
+use kontiki_apimachinery::pod::totals::{Amounts, limits, parse_list, requests};
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time;
 use kontiki_kinds::core::persistent_volume_claim::CLASS_ANNOTATION;
@@ -15,7 +15,7 @@ use super::names::{self, STORAGE_CLASS, count_of};
 const STORAGE: &str = "storage";
 
 fn number(n: usize) -> Quantity {
-    Quantity::units(i64::try_from(n).unwrap_or(i64::MAX), Format::DecimalSi)
+    Quantity::from_units(i64::try_from(n).unwrap_or(i64::MAX), Format::DecimalSi)
 }
 
 /// The usage of an object that is only counted.
@@ -99,8 +99,8 @@ pub fn require_constrained_resources(pod: &Pod, required: &BTreeSet<&str>) -> Re
     let Some(spec) = &pod.spec else { return Ok(()) };
     let pod_level = spec.resources.as_ref();
     let pod_level = compute_usage(
-        &amounts(pod_level.and_then(|resources| resources.requests.as_ref())),
-        &amounts(pod_level.and_then(|resources| resources.limits.as_ref())),
+        &parse_list(pod_level.and_then(|resources| resources.requests.as_ref())),
+        &parse_list(pod_level.and_then(|resources| resources.limits.as_ref())),
     );
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let init = spec.init_containers.iter().flatten();
@@ -128,8 +128,8 @@ pub fn require_constrained_resources(pod: &Pod, required: &BTreeSet<&str>) -> Re
 fn container_usage(container: &Container) -> Amounts {
     let resources = container.resources.as_ref();
     compute_usage(
-        &amounts(resources.and_then(|resources| resources.requests.as_ref())),
-        &amounts(resources.and_then(|resources| resources.limits.as_ref())),
+        &parse_list(resources.and_then(|resources| resources.requests.as_ref())),
+        &parse_list(resources.and_then(|resources| resources.limits.as_ref())),
     )
 }
 
@@ -178,9 +178,9 @@ pub(super) fn claim_usage(claim: &PersistentVolumeClaim) -> Amounts {
 /// The larger of the requested and the allocated storage, rounded up to whole bytes.
 fn storage_of(claim: &PersistentVolumeClaim) -> Option<Quantity> {
     let spec = claim.spec.as_ref()?.resources.as_ref();
-    let requested = amounts(spec.and_then(|resources| resources.requests.as_ref()));
+    let requested = parse_list(spec.and_then(|resources| resources.requests.as_ref()));
     let status = claim.status.as_ref();
-    let allocated = amounts(status.and_then(|status| status.allocated_resources.as_ref()));
+    let allocated = parse_list(status.and_then(|status| status.allocated_resources.as_ref()));
     let requested = *requested.get(STORAGE)?;
     let larger = allocated
         .get(STORAGE)

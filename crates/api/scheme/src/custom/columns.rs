@@ -45,7 +45,7 @@ impl PrinterColumn {
         let Some(value) = found.and_then(|found| found.first().copied()) else {
             return Value::Null;
         };
-        if budget.charge(Size::of(value).bytes).is_none() {
+        if budget.charge(Size::measure(value).bytes).is_none() {
             return Value::Null;
         }
         match (&*self.kind, value) {
@@ -95,7 +95,7 @@ pub(crate) fn definitions(columns: &[PrinterColumn]) -> Value {
 }
 
 pub(crate) fn row(columns: &[PrinterColumn], object: &Value, now_unix_ms: u64) -> Vec<Value> {
-    let mut budget = Budget(WORK_PER_BYTE * Size::of(object).bytes);
+    let mut budget = Budget(WORK_PER_BYTE * Size::measure(object).bytes);
     let declared = columns
         .iter()
         .map(|column| column.cell(object, now_unix_ms, &mut budget));

@@ -7,8 +7,7 @@ use super::structural::Structural;
 
 /// Drops nulls of non-nullable fields, then sets the defaults of absent fields, recursively. If the defaults exceed the budget,
 /// the value is not changed.
-#[deprecated = "default_by=>apply_defaults later 85260173"]
-pub fn default_by(
+pub fn apply_defaults(
     schema: &Structural,
     value: &mut Value,
     budget: &mut Budget,
@@ -37,7 +36,7 @@ pub(crate) fn measure(
                         n_objects: usize::from(std::mem::take(&mut is_empty)),
                         ..Size::flat(name.len() + 3)
                     })?;
-                    budget.charge(Size::of(default))?;
+                    budget.charge(Size::measure(default))?;
                     measure(child, default, budget)?;
                 }
             }
@@ -54,7 +53,7 @@ pub(crate) fn measure(
             for item in items {
                 let default = item_default(child, item);
                 if let Some(default) = default {
-                    budget.charge(Size::of(default))?;
+                    budget.charge(Size::measure(default))?;
                 }
                 measure(child, default.unwrap_or(item), budget)?;
             }
@@ -119,7 +118,7 @@ mod tests {
 
     #[test]
     fn defaults_replace_absent_fields_and_invalid_nulls() {
-        let schema = Structural::of(&json!({"type": "object", "properties": {
+        let schema = Structural::from_json(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "default": {}, "properties": {
                 "foo": {"type": "string", "default": "d"},
                 "bar": {"type": "string", "nullable": true, "default": "e"},
@@ -143,7 +142,7 @@ mod tests {
             ),
         ] {
             let mut object = sent;
-            default_by(&schema, &mut object, &mut Budget::for_defaults()).unwrap();
+            apply_defaults(&schema, &mut object, &mut Budget::for_defaults()).unwrap();
             assert_eq!(object, expected);
         }
     }
@@ -157,7 +156,7 @@ mod tests {
         }
         let mut list = json!([{}]);
         let budget = &mut Budget::for_defaults();
-        let error = default_by(&Structural::of(&schema), &mut list, budget).unwrap_err();
+        let error = apply_defaults(&Structural::from_json(&schema), &mut list, budget).unwrap_err();
         assert!(error.0.starts_with("the defaults of the object"), "{error}");
         assert_eq!(list, json!([{}]));
     }

@@ -37,8 +37,7 @@ pub struct Definition {
 }
 
 #[derive(Debug, Default)]
-#[deprecated = "Family=>CustomKinds later 85260175"]
-pub struct Family {
+pub struct CustomKinds {
     pub served: Vec<Kind>,
     /// The storage version, which need not be served.
     pub stored: Option<Kind>,
@@ -58,7 +57,7 @@ impl Definition {
                 .collect()
         };
         let conversion = &spec["conversion"];
-        let meta = Meta::of(object);
+        let meta = Meta::new(object);
         let (group, kind) = (text(&spec["group"]), text(&accepted["kind"]));
         let versions =
             versions_of(object).map(|version| Version::new(object, version, &group, &kind));
@@ -82,15 +81,14 @@ impl Definition {
 }
 
 /// The kinds of a stored CRD. It has none until it is established.
-#[deprecated = "kinds_of=>kinds_from_crd later 85260176"]
-pub fn kinds_of(object: &Value, revision: u64) -> Family {
+pub fn kinds_from_crd(object: &Value, revision: u64) -> CustomKinds {
     let is_established = object["status"]["conditions"]
         .as_array()
         .into_iter()
         .flatten()
         .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
     if !is_established {
-        return Family::default();
+        return CustomKinds::default();
     }
     let definition = Arc::new(Definition::new(object, revision));
     let make = |index, stored| {
@@ -112,7 +110,7 @@ pub fn kinds_of(object: &Value, revision: u64) -> Family {
             Some(kind) if version["storage"] == true => kind.clone(),
             stored => make(index, stored.clone()),
         });
-    Family {
+    CustomKinds {
         served: served.collect(),
         stored: stored.clone(),
     }
@@ -147,7 +145,7 @@ impl CustomKind {
 impl Version {
     fn new(definition: &Value, version: &Value, group: &str, kind: &str) -> Self {
         let published = &version["schema"]["openAPIV3Schema"];
-        let structural = Structural::of(published);
+        let structural = Structural::from_json(published);
         let name = version["name"].as_str().unwrap_or_default();
         let api_version = format!("{group}/{name}");
         let subresources = [

@@ -25,7 +25,7 @@ pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<Strin
             merge_schema::field(merge_schema::metadata(), false),
         )]),
         atomic: false,
-        rest: None,
+        additional: None,
         times: Vec::new(),
     }));
     let Some(metadata) = object.get_mut("metadata") else {
@@ -131,7 +131,7 @@ fn resource_errors(resource: &Value, path: &str) -> Vec<FieldError> {
             }
         }
     }
-    let meta = Meta::of(resource);
+    let meta = Meta::new(resource);
     errors.extend(validate_labels(
         meta.labels(),
         &format!("{path}.metadata.labels"),

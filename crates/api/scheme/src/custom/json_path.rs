@@ -175,7 +175,7 @@ fn passes_filter<'a>(
     let (Some(left), Some(right)) = (value(left)?, value(right)?) else {
         return Some(false);
     };
-    budget.charge(Size::of(left).bytes)?;
+    budget.charge(Size::measure(left).bytes)?;
     let order = match (left, right) {
         (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
         (Value::Number(a), Value::Number(b)) => a.as_f64().partial_cmp(&b.as_f64()),

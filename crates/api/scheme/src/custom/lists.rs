@@ -56,10 +56,17 @@ fn duplicates(schema: &Structural, items: &[Value], limit: usize) -> Vec<(usize,
         Some(ListKind::Map(keys)) => {
             let identities = (items.iter().enumerate())
                 .filter(|(_, item)| item.is_object())
-                .map(|(idx, item)| (idx, keys.iter().map(|key| key.of(item)).collect::<Vec<_>>()));
+                .map(|(idx, item)| {
+                    (
+                        idx,
+                        keys.iter()
+                            .map(|key| key.value_in(item))
+                            .collect::<Vec<_>>(),
+                    )
+                });
             let identity_value = |item: &Value| -> Value {
                 (keys.iter())
-                    .filter_map(|key| Some((key.name.to_string(), key.of(item)?.clone())))
+                    .filter_map(|key| Some((key.name.to_string(), key.value_in(item)?.clone())))
                     .collect()
             };
             second_occurrences(identities)
@@ -110,5 +117,5 @@ impl<'a> OldItems<'a> {
 
 /// `None` if a field of the key is missing.
 fn key_of<'a>(keys: &'a [Key], item: &'a Value) -> Option<Vec<&'a Value>> {
-    keys.iter().map(|key| key.of(item)).collect()
+    keys.iter().map(|key| key.value_in(item)).collect()
 }

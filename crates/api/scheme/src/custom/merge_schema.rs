@@ -71,7 +71,7 @@ fn object(
         definition: definition.into(),
         fields,
         atomic: schema.is_atomic_map,
-        rest,
+        additional: rest,
         times: Vec::new(),
     }))
 }

@@ -11,13 +11,11 @@ use serde_json::{Value, json};
 use super::CLEANUP_FINALIZER;
 
 /// The annotation that a CRD in a protected group, such as `*.k8s.io`, must have.
-#[deprecated = "APPROVED=>APPROVAL_ANNOTATION later 85260182"]
-pub const APPROVED: &str = "api-approved.kubernetes.io";
+pub const APPROVAL_ANNOTATION: &str = "api-approved.kubernetes.io";
 
 /// The desired status of a CRD.
 #[derive(Debug, Clone, PartialEq)]
-#[deprecated = "Conditions=>CrdStatus later 85260181"]
-pub struct Conditions {
+pub struct CrdStatus {
     pub accepted_names: Value,
     pub conditions: Vec<Value>,
 }
@@ -53,8 +51,7 @@ impl<'a> UsedNames<'a> {
 }
 
 /// Computes the status of a CRD, given the other CRDs of its group.
-#[deprecated = "conditions_of=>compute_status later 85260180"]
-pub fn conditions_of(definition: &Value, others: &[&Value], now: &str) -> Conditions {
+pub fn compute_status(definition: &Value, others: &[&Value], now: &str) -> CrdStatus {
     let (accepted_names, conflict) = accept(definition, &UsedNames::collect(others));
     let before = definition["status"]["conditions"].as_array();
     let mut conditions = before.cloned().unwrap_or_default();
@@ -78,7 +75,7 @@ pub fn conditions_of(definition: &Value, others: &[&Value], now: &str) -> Condit
     }
     set_non_structural(&mut conditions, definition, now);
     set_approval(&mut conditions, definition, now);
-    Conditions {
+    CrdStatus {
         accepted_names,
         conditions,
     }
@@ -185,7 +182,7 @@ fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
             conditions.retain(|condition| condition["type"] != TYPE);
             return;
         }
-        Approval::Given(collect) => (
+        Approval::Approved(collect) => (
             "True",
             "ApprovedAnnotation",
             format!("approved in {collect}"),
@@ -196,13 +193,13 @@ fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
         }
         Approval::Invalid(text) => {
             let message = format!(
-                "protected groups must have approval annotation {APPROVED:?} with either a URL or a reason starting with \"unapproved\", see https://github.com/kubernetes/enhancements/pull/1111: {text:?}"
+                "protected groups must have approval annotation {APPROVAL_ANNOTATION:?} with either a URL or a reason starting with \"unapproved\", see https://github.com/kubernetes/enhancements/pull/1111: {text:?}"
             );
             ("False", "InvalidAnnotation", message)
         }
         Approval::Missing => {
             let message = format!(
-                "protected groups must have approval annotation {APPROVED:?}, see https://github.com/kubernetes/enhancements/pull/1111"
+                "protected groups must have approval annotation {APPROVAL_ANNOTATION:?}, see https://github.com/kubernetes/enhancements/pull/1111"
             );
             ("False", "MissingAnnotation", message)
         }
@@ -214,17 +211,16 @@ fn set_approval(conditions: &mut Vec<Value>, definition: &Value, now: &str) {
 /// The state of the approval annotation (upstream's `APIApprovalState`).
 pub enum Approval<'a> {
     Missing,
-    #[deprecated = "Given=>Approved later 85260183"]
-    Given(&'a str),
+    Approved(&'a str),
     Bypassed(&'a str),
     Invalid(&'a str),
 }
 
 pub fn approval(definition: &Value) -> Approval<'_> {
-    match Meta::of(definition).annotation(APPROVED) {
+    match Meta::new(definition).annotation(APPROVAL_ANNOTATION) {
         None | Some("") => Approval::Missing,
         Some(text) if text.starts_with("unapproved") => Approval::Bypassed(text),
-        Some(text) if is_url(text) => Approval::Given(text),
+        Some(text) if is_url(text) => Approval::Approved(text),
         Some(text) => Approval::Invalid(text),
     }
 }
@@ -278,7 +274,7 @@ mod tests {
     }
 
     fn reconciled(mut definition: Value, others: &[&Value]) -> Value {
-        let status = conditions_of(&definition, others, "t1");
+        let status = compute_status(&definition, others, "t1");
         definition["status"] =
             json!({"acceptedNames": status.accepted_names, "conditions": status.conditions});
         definition
@@ -303,7 +299,7 @@ mod tests {
         let freed = reconciled(second, &[]);
         let conditions = freed["status"]["conditions"].as_array().unwrap();
         assert!(is_true(conditions, "Established"));
-        assert_eq!(conditions_of(&freed, &[], "t2").conditions, *conditions);
+        assert_eq!(compute_status(&freed, &[], "t2").conditions, *conditions);
     }
 
     #[test]
@@ -319,8 +315,8 @@ mod tests {
             ("yes", "InvalidAnnotation"),
             ("", "MissingAnnotation"),
         ] {
-            definition["metadata"]["annotations"] = json!({APPROVED: annotation});
-            let conditions = conditions_of(&definition, &[], "t").conditions;
+            definition["metadata"]["annotations"] = json!({APPROVAL_ANNOTATION: annotation});
+            let conditions = compute_status(&definition, &[], "t").conditions;
             assert_eq!(conditions.last().unwrap()["reason"], reason);
         }
     }

@@ -124,7 +124,7 @@ mod tests {
 
     #[test]
     fn unspecified_fields_are_pruned() {
-        let schema = Structural::of(&json!({"type": "object", "properties": {
+        let schema = Structural::from_json(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "properties": {
                 "a": {"type": "string"},
                 "list": {"type": "array", "items": {"type": "object",

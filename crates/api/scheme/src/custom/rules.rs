@@ -19,7 +19,7 @@ mod size_bounds;
 mod types;
 
 use size_bounds::size_bounds;
-pub use size_bounds::{bound_of, most_in_a_request};
+pub use size_bounds::{max_cardinality, max_elements};
 use types::type_of;
 
 /// The valid values of a rule's `reason`.
@@ -77,7 +77,7 @@ impl Rules {
             return Vec::new();
         };
         let mut evaluation = Evaluation {
-            budget: Budget::units(kontiki_cel::TOTAL_UNITS),
+            budget: Budget::new(kontiki_cel::TOTAL_UNITS),
             errors: Vec::new(),
             is_exhausted: false,
             n_steps_left: MAX_STEPS,
@@ -125,18 +125,18 @@ impl Rule {
     pub(crate) fn compile(rule: &Value, ty: &Type) -> Self {
         let text = |name: &str| rule[name].as_str().unwrap_or_default();
         let has_optional_old_self = rule["optionalOldSelf"] == true;
-        let plain = Environment::new().with("self", ty.clone());
+        let plain = Environment::new().with_variable("self", ty.clone());
         let old = if has_optional_old_self {
             Type::optional(ty.clone())
         } else {
             ty.clone()
         };
-        let with_old = plain.clone().with("oldSelf", old);
-        let without_old = Program::compile_to(text("rule"), &plain, &[Type::Bool]);
+        let with_old = plain.clone().with_variable("oldSelf", old);
+        let without_old = Program::compile_expecting(text("rule"), &plain, &[Type::Bool]);
         let (program, is_transition) = match without_old {
             Ok(program) => (Ok(program), false),
             Err(_) => {
-                let program = Program::compile_to(text("rule"), &with_old, &[Type::Bool]);
+                let program = Program::compile_expecting(text("rule"), &with_old, &[Type::Bool]);
                 (program.map_err(|error| error.to_string()), true)
             }
         };
@@ -144,7 +144,7 @@ impl Rule {
             "" => None,
             source => {
                 let environment = if is_transition { &with_old } else { &plain };
-                Program::compile_to(source, environment, &[Type::String]).ok()
+                Program::compile_expecting(source, environment, &[Type::String]).ok()
             }
         };
         Self {
@@ -255,9 +255,10 @@ impl Evaluation {
                 return;
             }
         };
-        let mut variables = Variables::new().with("self", kontiki_cel::Value::of(new, &node.ty));
+        let mut variables =
+            Variables::new().with("self", kontiki_cel::Value::from_typed_json(new, &node.ty));
         if rule.is_transition {
-            let old = old.map(|old| kontiki_cel::Value::of(old, &node.ty));
+            let old = old.map(|old| kontiki_cel::Value::from_typed_json(old, &node.ty));
             let old = if rule.has_optional_old_self {
                 kontiki_cel::Value::optional(old)
             } else {
@@ -265,20 +266,20 @@ impl Evaluation {
             };
             variables = variables.with("oldSelf", old);
         }
-        let mut part = self.budget.part(kontiki_cel::PER_CALL_UNITS);
+        let mut part = self.budget.sub_budget(kontiki_cel::PER_CALL_UNITS);
         let result = program.evaluate_bool(&variables, &mut part);
-        self.budget.settle(kontiki_cel::PER_CALL_UNITS, &part);
+        self.budget.deduct(kontiki_cel::PER_CALL_UNITS, &part);
         match result {
             Ok(true) => {}
             Ok(false) => {
-                let mut part = self.budget.part(kontiki_cel::PER_CALL_UNITS);
+                let mut part = self.budget.sub_budget(kontiki_cel::PER_CALL_UNITS);
                 let detail = rule.message_program.as_ref().and_then(|program| {
                     match program.evaluate(&variables, &mut part).ok()? {
                         kontiki_cel::Value::String(text) => Some(text.as_str().trim().to_owned()),
                         _ => None,
                     }
                 });
-                self.budget.settle(kontiki_cel::PER_CALL_UNITS, &part);
+                self.budget.deduct(kontiki_cel::PER_CALL_UNITS, &part);
                 let usable = |text: &String| !text.is_empty() && !text.contains('\n');
                 let detail = detail.filter(usable).unwrap_or_else(|| {
                     let message = rule.message.as_deref().map(str::to_owned);
@@ -338,23 +339,20 @@ pub(crate) fn unchecked() -> FieldError {
 }
 
 /// The worst-case cost of one evaluation of an expression in a CRD.
-#[deprecated = "Priced=>ExpressionCost later 85260184"]
-pub struct Priced {
+pub struct ExpressionCost {
     /// The field path of the expression.
     pub path: String,
     /// `rule` or `messageExpression`.
-    #[deprecated = "what=>field later 85260185"]
-    pub what: &'static str,
+    pub field: &'static str,
     pub cost: u64,
 }
 
 /// Validates the rules of a schema, and appends the costs of the valid ones to `priced`.
-#[deprecated = "check=>validate_rules later 85260186"]
-pub fn check(
+pub fn validate_rules(
     schema: &Structural,
     is_resource: bool,
     path: &str,
-    costs: &mut Vec<Priced>,
+    costs: &mut Vec<ExpressionCost>,
 ) -> Vec<FieldError> {
     let rules = schema.rules.as_deref().and_then(Value::as_array);
     let ty = type_of(schema, is_resource);
@@ -374,9 +372,9 @@ pub fn check(
             ("messageExpression", compiled.message_program.as_ref()),
         ];
         for (what, program) in programs {
-            costs.extend(program.map(|program| Priced {
+            costs.extend(program.map(|program| ExpressionCost {
                 path: format!("{path}.{what}"),
-                what,
+                field: what,
                 cost: program.max_cost(&variables),
             }));
         }
@@ -424,10 +422,10 @@ fn check_rule(rule: &Value, ty: &Type, path: &str, errors: &mut Vec<FieldError>)
     }
     if !text("messageExpression").is_empty() && compiled.message_program.is_none() {
         let environment = Environment::new()
-            .with("self", ty.clone())
-            .with("oldSelf", ty.clone());
+            .with_variable("self", ty.clone())
+            .with_variable("oldSelf", ty.clone());
         let source = text("messageExpression");
-        let error = Program::compile_to(source, &environment, &[Type::String])
+        let error = Program::compile_expecting(source, &environment, &[Type::String])
             .err()
             .map_or_else(
                 || "must evaluate to a string".to_owned(),

@@ -99,13 +99,12 @@ fn as_float(value: &Value) -> Option<Value> {
 
 impl Structural {
     /// Reads an `openAPIV3Schema`, or a part of one.
-    #[deprecated = "of=>from_json later 85260197"]
-    pub fn of(schema: &Value) -> Self {
+    pub fn from_json(schema: &Value) -> Self {
         let flag = |name: &str| schema[name].as_bool().unwrap_or_default();
         let properties = schema["properties"].as_object().into_iter().flatten();
         let additional = match &schema["additionalProperties"] {
             Value::Bool(allowed) => Some(Additional::Any(*allowed)),
-            child @ Value::Object(_) => Some(Additional::Schema(Box::new(Self::of(child)))),
+            child @ Value::Object(_) => Some(Additional::Schema(Box::new(Self::from_json(child)))),
             _ => None,
         };
         let items = &schema["items"];
@@ -117,12 +116,12 @@ impl Structural {
                 .filter(|value| !value.is_null())
                 .cloned(),
             properties: properties
-                .map(|(name, child)| (name.as_str().into(), Self::of(child)))
+                .map(|(name, child)| (name.as_str().into(), Self::from_json(child)))
                 .collect(),
             defaulted: Vec::new(),
             has_defaults: false,
             additional,
-            items: items.is_object().then(|| Box::new(Self::of(items))),
+            items: items.is_object().then(|| Box::new(Self::from_json(items))),
             preserves_unknown: flag("x-kubernetes-preserve-unknown-fields"),
             is_embedded: flag("x-kubernetes-embedded-resource"),
             is_int_or_string: flag("x-kubernetes-int-or-string"),
@@ -152,8 +151,7 @@ impl Structural {
     }
 
     /// Only parses the type and the constraints of the value itself, for callers that don't need nested schemas.
-    #[deprecated = "bounds_of=>from_json_shallow later 85260198"]
-    pub fn bounds_of(schema: &Value) -> Self {
+    pub fn from_json_shallow(schema: &Value) -> Self {
         let count = |name: &str| schema[name].as_u64();
         let values = ValueValidation {
             max_items: count("maxItems"),
@@ -221,7 +219,7 @@ impl ValueValidation {
         let count = |name: &str| schema[name].as_u64();
         let flag = |name: &str| schema[name].as_bool().unwrap_or_default();
         let all = |name: &str| schema[name].as_array().map_or(&[][..], Vec::as_slice);
-        let schemas = |name: &str| all(name).iter().map(Structural::of).collect();
+        let schemas = |name: &str| all(name).iter().map(Structural::from_json).collect();
         let text = |name: &str| schema[name].as_str().filter(|text| !text.is_empty());
         let required = all("required").iter().filter_map(Value::as_str);
         let values = Self {
@@ -252,7 +250,7 @@ impl ValueValidation {
             not: schema
                 .get("not")
                 .filter(|not| not.is_object())
-                .map(|not| Box::new(Structural::of(not))),
+                .map(|not| Box::new(Structural::from_json(not))),
         };
         (!values.is_empty()).then_some(values)
     }

@@ -391,8 +391,7 @@ pub fn versions_of(definition: &Value) -> &[Value] {
 
 /// The versions with distinct values of a field, and the field's path. If it is the same in all versions, upstream reports it
 /// once, at the top level.
-#[deprecated = "each_distinct=>distinct_versions later 85260202"]
-pub fn each_distinct<'a>(
+pub fn distinct_versions<'a>(
     definition: &'a Value,
     field: &'static str,
     top_level_field: &str,
@@ -410,7 +409,7 @@ pub fn each_distinct<'a>(
 
 /// The schemas of a CRD, with their field paths.
 pub fn schemas(definition: &Value) -> impl Iterator<Item = (String, &Value)> {
-    each_distinct(definition, "schema", "validation").filter_map(|(path, version)| {
+    distinct_versions(definition, "schema", "validation").filter_map(|(path, version)| {
         let schema = version["schema"].get("openAPIV3Schema")?;
         Some((format!("{path}.openAPIV3Schema"), schema))
     })

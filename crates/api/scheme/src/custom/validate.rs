@@ -22,8 +22,7 @@ pub const MAX_STEPS: usize = 10_000_000;
 const BYTES_PER_STEP: usize = 16;
 
 /// Validates a new or updated value, and subtracts the steps taken from `n_steps_left`.
-#[deprecated = "validate_by=>validate_value later 85260174"]
-pub fn validate_by(
+pub fn validate_value(
     schema: &Structural,
     new: &Value,
     old: Option<&Value>,
@@ -143,7 +142,7 @@ impl Validator {
             return;
         }
         if new.is_array() || new.is_object() {
-            self.charge(Size::of(new).bytes / BYTES_PER_STEP);
+            self.charge(Size::measure(new).bytes / BYTES_PER_STEP);
         }
         if values.is_in_enum(new) {
             return;
@@ -397,25 +396,25 @@ mod tests {
     use super::*;
 
     fn validate(schema: &Structural, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        validate_by(schema, new, old, &mut { MAX_STEPS })
+        validate_value(schema, new, old, &mut { MAX_STEPS })
     }
 
     #[test]
     fn alternatives_times_items_are_limited() {
         let item = json!({"type": "integer", "allOf": vec![json!({"minimum": 0}); 100]});
-        let schema = Structural::of(&json!({"type": "array", "items": item}));
+        let schema = Structural::from_json(&json!({"type": "array", "items": item}));
         let list = json!(vec![1; 100]);
         let mut n_steps_left = 20_000;
-        assert_eq!(validate_by(&schema, &list, None, &mut n_steps_left), []);
-        let errors = validate_by(&schema, &list, None, &mut n_steps_left);
+        assert_eq!(validate_value(&schema, &list, None, &mut n_steps_left), []);
+        let errors = validate_value(&schema, &list, None, &mut n_steps_left);
         assert!(errors[0].detail.contains("steps"), "{errors:?}");
         // An unchanged value takes one step, so an expensive object can still lose its finalizers.
-        assert_eq!(validate_by(&schema, &list, Some(&list), &mut 2), []);
+        assert_eq!(validate_value(&schema, &list, Some(&list), &mut 2), []);
     }
 
     #[test]
     fn enums_compare_numbers_by_value() {
-        let schema = Structural::of(&json!({"enum": [1, 2.0, "a", {"b": 1}]}));
+        let schema = Structural::from_json(&json!({"enum": [1, 2.0, "a", {"b": 1}]}));
         for value in [json!(1.0), json!(2), json!("a"), json!({"b": 1})] {
             assert_eq!(validate(&schema, &value, None), [], "{value}");
         }
@@ -425,7 +424,7 @@ mod tests {
     #[test]
     fn ratcheting_does_not_affect_one_of() {
         let mode = |name: &str| json!({"properties": {"mode": {"enum": [name]}}});
-        let schema = Structural::of(&json!({
+        let schema = Structural::from_json(&json!({
             "type": "object", "oneOf": [mode("a"), mode("b")],
             "properties": {"mode": {"type": "string"}, "n": {"type": "integer"}},
         }));

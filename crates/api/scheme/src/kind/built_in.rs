@@ -14,10 +14,10 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Column, Conversion, Kind, Review, Subresource};
-use crate::admission::{Admission, Denied};
+use crate::admission::{AdmissionContext, Denied};
 
 /// An admission hook: `(new, old, context)`.
-pub type Admit = fn(&mut Value, Option<&Value>, &Admission<'_>) -> Result<(), Denied>;
+pub type Admit = fn(&mut Value, Option<&Value>, &AdmissionContext<'_>) -> Result<(), Denied>;
 
 pub type ErrorsAndWarnings = (Vec<FieldError>, Vec<String>);
 
@@ -38,22 +38,19 @@ pub struct Hooks {
     /// Before an update of the approval subresource `(new, old)`, after the steps common with the status.
     pub prepare_approval: fn(&mut Value, &Value),
     /// Before an update of a part of the spec `(part, kept, sent)`: copies the part's fields from `sent` to `kept`.
-    #[deprecated = "prepare_part=>prepare_subresource later 85260146"]
-    pub prepare_part: fn(Subresource, &mut Value, &mut Value),
+    pub prepare_subresource: fn(Subresource, &mut Value, &mut Value),
     /// Changes an object when it is first marked for deletion: `(object, now)`.
     pub prepare_delete: fn(&mut Value, &str),
     /// Validates everything except metadata: `(new, old)`, where `old` is `None` for a create.
     pub validate: fn(&Value, Option<&Value>) -> Vec<FieldError>,
     /// Replaces `validate` for new objects and also returns warnings, for kinds where one expensive pass produces both.
-    #[deprecated = "examine=>validate_create later 85260145"]
-    pub examine: Option<fn(&Value) -> ErrorsAndWarnings>,
+    pub validate_create: Option<fn(&Value) -> ErrorsAndWarnings>,
     /// Validates a status update, except for metadata: `(new, old)`.
     pub validate_status: fn(&Value, &Value) -> Vec<FieldError>,
     /// Validates an approval, except for metadata: `(new, old)`.
     pub validate_approval: fn(&Value, &Value) -> Vec<FieldError>,
     /// Validates an update of a part of the spec, except for metadata: `(part, new, old)`.
-    #[deprecated = "validate_part=>validate_subresource later 85260147"]
-    pub validate_part: fn(Subresource, &Value, &Value) -> Vec<FieldError>,
+    pub validate_subresource: fn(Subresource, &Value, &Value) -> Vec<FieldError>,
     /// Warnings for the client: `(new, old)`. For a create, this runs before `prepare_create`.
     pub warnings: fn(&Value, Option<&Value>) -> Vec<String>,
     /// Removes confidential values of the object from validation errors, which end up in audit logs.
@@ -74,13 +71,13 @@ impl Hooks {
         prepare_update: |_, _| (),
         prepare_status: |_, _| (),
         prepare_approval: |_, _| (),
-        prepare_part: |_, _, _| (),
+        prepare_subresource: |_, _, _| (),
         prepare_delete: |_, _| (),
         validate: |_, _| Vec::new(),
-        examine: None,
+        validate_create: None,
         validate_status: |_, _| Vec::new(),
         validate_approval: |_, _| Vec::new(),
-        validate_part: |_, _, _| Vec::new(),
+        validate_subresource: |_, _, _| Vec::new(),
         warnings: |_, _| Vec::new(),
         redact_errors: |_, errors| Cow::Borrowed(errors),
         row: |_, _| Vec::new(),
@@ -112,8 +109,7 @@ pub struct BuiltIn {
     pub selectable: &'static [&'static str],
     pub name_rule: NameRule,
     /// Whether `metadata.generation` counts changes outside of metadata and status.
-    #[deprecated = "counts_generation=>has_generation later 85260148"]
-    pub counts_generation: bool,
+    pub has_generation: bool,
     /// Whether a delete waits for a grace period (pods).
     pub graceful_delete: bool,
     /// Whether a delete without a propagation policy orphans dependents (upstream's `DefaultGarbageCollectionPolicy`).
@@ -138,8 +134,7 @@ pub struct BuiltIn {
     /// Set if objects are answered or executed immediately, and never stored.
     pub review: Option<Review>,
     /// Whether objects are computed when they are read, and never written or stored.
-    #[deprecated = "observed=>is_virtual later 85260149"]
-    pub observed: bool,
+    pub is_virtual: bool,
     /// The warning for deletions without a propagation policy.
     pub deletion_warning: Option<&'static str>,
     /// The deprecation warning, if the kind is deprecated.
@@ -148,14 +143,12 @@ pub struct BuiltIn {
     /// Generates the JSON schema.
     pub definition: fn(&mut SchemaGenerator) -> schemars::Schema,
     /// Checks that an object decodes into its Rust type.
-    #[deprecated = "read=>try_decode later 85260150"]
-    pub read: fn(&Value) -> Result<(), serde_json::Error>,
+    pub try_decode: fn(&Value) -> Result<(), serde_json::Error>,
 }
 
 impl BuiltIn {
     /// Takes the names and the schema from a k8s-openapi type. All other fields get their most common value.
-    #[deprecated = "of=>new later 85260151"]
-    pub const fn of<T: Resource + JsonSchema + DeserializeOwned>() -> Self {
+    pub const fn new<T: Resource + JsonSchema + DeserializeOwned>() -> Self {
         Self {
             group: T::GROUP,
             version: T::VERSION,
@@ -168,8 +161,8 @@ impl BuiltIn {
             subresources: &[],
             columns: &[Column::NAME, Column::AGE],
             selectable: &[],
-            name_rule: names::subdomain,
-            counts_generation: false,
+            name_rule: names::name_is_dns_subdomain,
+            has_generation: false,
             graceful_delete: false,
             orphans_dependents: false,
             returns_deleted: false,
@@ -177,16 +170,16 @@ impl BuiltIn {
             unconditional_update: true,
             status_on_create: false,
             status_resets: &[&["spec"]],
-            status_metadata: StatusMetadata::SentBut(&[]),
+            status_metadata: StatusMetadata::AllExcept(&[]),
             conversion: None,
             other_versions: &[],
             review: None,
-            observed: false,
+            is_virtual: false,
             deletion_warning: None,
             deprecation: None,
             hooks: Hooks::NONE,
             definition: |generator| generator.subschema_for::<T>(),
-            read: |object| T::deserialize(object).map(drop),
+            try_decode: |object| T::deserialize(object).map(drop),
         }
     }
 }

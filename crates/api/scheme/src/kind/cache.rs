@@ -26,8 +26,7 @@ pub(super) struct Cache {
 }
 
 impl Cache {
-    #[deprecated = "of=>get later 85260159"]
-    pub fn of(kind: &'static BuiltIn) -> &'static Self {
+    pub fn get(kind: &'static BuiltIn) -> &'static Self {
         let start = std::ptr::from_ref(kind).addr() / size_of::<BuiltIn>();
         (start..start + CAPACITY)
             .map(|slot| CACHES[slot % CAPACITY].get_or_init(|| Self::new(kind)))

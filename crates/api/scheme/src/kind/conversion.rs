@@ -40,8 +40,7 @@ impl Kind {
 
     /// Whether an object stored at `revision` can be served as it is. If a CRD has changed since then, the object must be pruned
     /// and defaulted by the current schema.
-    #[deprecated = "shows_as_stored=>can_serve_as_stored later 85260156"]
-    pub fn shows_as_stored(&self, revision: u64) -> bool {
+    pub fn can_serve_as_stored(&self, revision: u64) -> bool {
         match self {
             Self::BuiltIn(_) => self.is_stored(),
             Self::Custom(kind) => kind.can_serve_as_stored(revision),
@@ -50,8 +49,7 @@ impl Kind {
 
     /// The last step before an object is stored. It only converts custom resources, which are processed in the version of the
     /// request. Built-in objects are processed in the storage version (see [`Self::to_stored`]).
-    #[deprecated = "to_storage=>prepare_storage later 85260157"]
-    pub fn to_storage(&self, object: &mut Value) {
+    pub fn prepare_storage(&self, object: &mut Value) {
         if let Self::Custom(kind) = self {
             kind.convert_to_storage(object);
         }

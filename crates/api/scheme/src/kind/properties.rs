@@ -105,8 +105,7 @@ impl Kind {
         }
     }
 
-    #[deprecated = "n_columns=>column_count later 85260154"]
-    pub fn n_columns(&self) -> usize {
+    pub fn column_count(&self) -> usize {
         match self {
             Self::BuiltIn(kind) => kind.columns.len(),
             Self::Custom(kind) => kind.column_count(),
@@ -123,13 +122,12 @@ impl Kind {
 
     pub fn name_rule(&self) -> NameRule {
         self.built_in()
-            .map_or(names::subdomain, |kind| kind.name_rule)
+            .map_or(names::name_is_dns_subdomain, |kind| kind.name_rule)
     }
 
     /// Whether `metadata.generation` counts changes outside of metadata and status.
-    #[deprecated = "counts_generation=>has_generation later 85260152"]
-    pub fn counts_generation(&self) -> bool {
-        self.built_in().is_none_or(|kind| kind.counts_generation)
+    pub fn has_generation(&self) -> bool {
+        self.built_in().is_none_or(|kind| kind.has_generation)
     }
 
     /// Whether a delete waits for a grace period (pods).
@@ -169,15 +167,14 @@ impl Kind {
     }
 
     /// Whether objects are computed when they are read, and never stored.
-    #[deprecated = "is_observed=>is_virtual later 85260153"]
-    pub fn is_observed(&self) -> bool {
-        self.built_in().is_some_and(|kind| kind.observed)
+    pub fn is_virtual(&self) -> bool {
+        self.built_in().is_some_and(|kind| kind.is_virtual)
     }
 
     /// The resource id used in state keys and messages: `pods`, `deployments.apps`. All versions of a kind share it.
     pub fn resource(&self) -> &Arc<str> {
         match self.stored() {
-            Self::BuiltIn(kind) => &Cache::of(kind).resource,
+            Self::BuiltIn(kind) => &Cache::get(kind).resource,
             Self::Custom(kind) => &kind.definition.resource,
         }
     }
@@ -185,7 +182,7 @@ impl Kind {
     /// `v1`, `apps/v1`.
     pub fn api_version(&self) -> &str {
         match self {
-            Self::BuiltIn(kind) => &Cache::of(kind).api_version,
+            Self::BuiltIn(kind) => &Cache::get(kind).api_version,
             Self::Custom(kind) => &kind.api_version,
         }
     }
@@ -193,9 +190,9 @@ impl Kind {
     /// Whether its objects can be written as protobuf; looked up at first use.
     pub fn has_protobuf(&self) -> bool {
         match self {
-            Self::BuiltIn(kind) => *Cache::of(kind)
+            Self::BuiltIn(kind) => *Cache::get(kind)
                 .has_protobuf
-                .get_or_init(|| protobuf::knows(self.api_version(), kind.kind)),
+                .get_or_init(|| protobuf::supports(self.api_version(), kind.kind)),
             Self::Custom(_) => false,
         }
     }
@@ -219,7 +216,7 @@ impl Kind {
     /// Its schema, compiled at first use.
     pub fn schema(&self) -> &Schema {
         match self {
-            Self::BuiltIn(kind) => Cache::of(kind)
+            Self::BuiltIn(kind) => Cache::get(kind)
                 .schema
                 .get_or_init(|| schema::compile(kind.definition)),
             Self::Custom(kind) => &kind.schema,
@@ -229,7 +226,7 @@ impl Kind {
     /// The fields that a status update resets, computed at first use.
     pub(crate) fn status_reset_fields(&self) -> &FieldSet {
         match self {
-            Self::BuiltIn(kind) => Cache::of(kind)
+            Self::BuiltIn(kind) => Cache::get(kind)
                 .status_resets
                 .get_or_init(|| FieldSet::from_paths(kind.status_resets)),
             Self::Custom(kind) => &kind.status_resets,

@@ -28,9 +28,9 @@ impl Kind {
     /// defaults of a built-in kind, which `item_cost` bounds, and all or none of a custom kind.
     pub fn try_default(&self, object: &mut Value) -> Result<(), TooLarge> {
         self.check_defaults(object)?;
-        let before = Size::of(object);
+        let before = Size::measure(object);
         self.default(object);
-        let after = Size::of(object);
+        let after = Size::measure(object);
         after.check("the object with its defaults")?;
         Budget::for_defaults().charge(Size::flat(after.bytes.saturating_sub(before.bytes)))
     }

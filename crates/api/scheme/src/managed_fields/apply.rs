@@ -13,12 +13,12 @@ use super::managed::{self, Managed, Managers};
 use super::merge::merge;
 use super::reset::{empty_set, system_metadata};
 use super::walk::{self, Comparison};
-use super::writer::Writer;
+use super::writer::FieldManager;
 
 /// The annotation in which client-side `kubectl apply` records its configuration.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-impl Writer<'_> {
+impl FieldManager<'_> {
     /// Applies `config` to `live`, and returns the merged object with its managed fields.
     pub fn apply(
         &self,
@@ -33,7 +33,7 @@ impl Writer<'_> {
         };
         // Agents and controllers write some quantities and empty lists differently from Go, while the result is canonical.
         // Such a difference must not take a field from its manager.
-        self.kind.renew(&mut live_tree);
+        self.kind.canonicalize(&mut live_tree);
         let mut managers = managed::decode(stored).ok_or_else(malformed)?;
         if managers.is_empty() && live.is_some() {
             managers = self.before_first_apply(&live_tree)?;
@@ -52,7 +52,7 @@ impl Writer<'_> {
 
     /// Assigns all fields of an untracked object to the manager `before-first-apply`.
     fn before_first_apply(&self, live: &Value) -> Result<Managers, Status> {
-        let before = Writer {
+        let before = FieldManager {
             manager: "before-first-apply",
             ..*self
         };
@@ -78,7 +78,7 @@ impl Writer<'_> {
             _ => merged,
         };
         // An applied zero value has reset its field by now. It stays owned, but is dropped like any other zero value.
-        self.kind.check(&mut new).map_err(Status::internal)?;
+        self.kind.prune(&mut new).map_err(Status::internal)?;
         let mut changes: BTreeMap<String, Option<Comparison>> = BTreeMap::new();
         for managed in managers.values() {
             let version = &managed.api_version;
@@ -143,7 +143,7 @@ impl Writer<'_> {
         // Normalize the configuration like the stored object: without zero values, and with canonical quantities.
         let is_same_version = last["apiVersion"] == self.kind.api_version();
         if !is_same_version
-            || self.kind.check(&mut last).is_err()
+            || self.kind.prune(&mut last).is_err()
             || self.kind.check_defaults(&last).is_err()
         {
             return false;

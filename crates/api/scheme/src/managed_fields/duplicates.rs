@@ -11,8 +11,7 @@ use super::shape::Shape;
 const MAX_REPORTED: usize = 20;
 
 /// One message for each duplicate, prefixed with the path of its list.
-#[deprecated = "repeated=>duplicate_keys later 85260210"]
-pub fn repeated(shape: Shape<'_>, value: &Value) -> Vec<String> {
+pub fn duplicate_keys(shape: Shape<'_>, value: &Value) -> Vec<String> {
     let mut messages = Vec::new();
     if shape.is_leaf_for(value) {
         return messages;
@@ -20,7 +19,7 @@ pub fn repeated(shape: Shape<'_>, value: &Value) -> Vec<String> {
     match value {
         Value::Object(fields) => {
             for (name, field) in fields {
-                let child_messages = repeated(shape.field(name), field);
+                let child_messages = duplicate_keys(shape.field(name), field);
                 add(&mut messages, child_messages, || format!(".{name}"));
             }
         }
@@ -36,7 +35,7 @@ pub fn repeated(shape: Shape<'_>, value: &Value) -> Vec<String> {
                 }
             }
             for item in items {
-                let child_messages = repeated(shape.item(), item);
+                let child_messages = duplicate_keys(shape.item(), item);
                 add(&mut messages, child_messages, || {
                     shape.element(item).to_string()
                 });

@@ -190,8 +190,7 @@ pub(crate) fn cap(managers: &mut Managers) {
 }
 
 /// Whether two objects only differ in the timestamps of their managed fields. Such a write is a no-op.
-#[deprecated = "equal_but_times=>equal_ignoring_timestamps later 85260209"]
-pub fn equal_but_times(a: &Value, b: &Value) -> bool {
+pub fn equal_ignoring_timestamps(a: &Value, b: &Value) -> bool {
     equal_except(a, b, "metadata", |a, b| {
         equal_except(a, b, "managedFields", |a, b| match (a, b) {
             (Value::Array(a), Value::Array(b)) => {

@@ -10,10 +10,10 @@ use super::fieldset::FieldSet;
 use super::managed::{Managed, Managers};
 use super::shape::Shape;
 use super::walk;
-use super::writer::Writer;
+use super::writer::FieldManager;
 use crate::kind::Kind;
 
-impl Writer<'_> {
+impl FieldManager<'_> {
     /// Removes fields from the merged object that the applier no longer applies. `managers` contains the new configuration,
     /// `last` the previous one.
     pub(crate) fn prune(&self, merged: Value, managers: &Managers, last: &Managed) -> Value {
@@ -57,13 +57,13 @@ impl Writer<'_> {
 
 /// Operations on objects and field sets in one API version.
 struct VersionView<'w> {
-    writer: &'w Writer<'w>,
+    writer: &'w FieldManager<'w>,
     kind: Kind,
 }
 
 impl VersionView<'_> {
     fn shape(&self) -> Shape<'_> {
-        Shape::of(self.kind.schema())
+        Shape::new(self.kind.schema())
     }
 
     fn convert_to<'v>(&self, object: &'v Value) -> Cow<'v, Value> {
@@ -74,7 +74,11 @@ impl VersionView<'_> {
     fn with_parents(&self, set: &FieldSet) -> FieldSet {
         set.with_named_members(
             self.shape(),
-            |shape, element| element.field_name().is_some_and(|name| shape.names(name)),
+            |shape, element| {
+                element
+                    .field_name()
+                    .is_some_and(|name| shape.has_field(name))
+            },
             |shape, element| shape.child(element),
         )
     }

@@ -18,10 +18,9 @@ pub struct Shape<'a> {
 
 impl<'a> Shape<'a> {
     /// The root of a kind's schema.
-    #[deprecated = "of=>new later 85260218"]
-    pub fn of(schema: &'a Schema) -> Self {
+    pub fn new(schema: &'a Schema) -> Self {
         Self {
-            schema: Some(schema.known()),
+            schema: Some(schema.resolved()),
             is_atomic: false,
             is_in_zero_value: false,
         }
@@ -51,28 +50,27 @@ impl<'a> Shape<'a> {
         match self.schema {
             Some(Schema::Object(object)) => match object.fields.get(name) {
                 Some(field) => Self {
-                    schema: Some(field.schema.known()),
+                    schema: Some(field.schema.resolved()),
                     is_atomic: field.atomic,
                     is_in_zero_value: field.by_value || field.required,
                 },
-                None => object.rest.as_ref().map_or(Self::UNKNOWN, Self::of),
+                None => object.additional.as_ref().map_or(Self::UNKNOWN, Self::new),
             },
-            Some(Schema::Map(value)) => Self::of(value),
+            Some(Schema::Map(value)) => Self::new(value),
             Some(Schema::Deduced) => self,
             _ => Self::UNKNOWN,
         }
     }
 
     /// Whether this is a struct with that field.
-    #[deprecated = "names=>has_field later 85260219"]
-    pub fn names(self, name: &str) -> bool {
+    pub fn has_field(self, name: &str) -> bool {
         matches!(self.schema, Some(Schema::Object(object)) if object.fields.contains_key(name))
     }
 
     pub fn item(self) -> Self {
         self.schema
             .and_then(Schema::list)
-            .map_or(Self::UNKNOWN, |list| Self::of(&list.item))
+            .map_or(Self::UNKNOWN, |list| Self::new(&list.item))
     }
 
     /// The position that a path element leads to.
@@ -91,7 +89,7 @@ impl<'a> Shape<'a> {
             Some(ListKind::Map(keys)) => {
                 let mut fields: Vec<(&str, &Value)> = keys
                     .iter()
-                    .filter_map(|key| Some((&*key.name, key.of(item)?)))
+                    .filter_map(|key| Some((&*key.name, key.value_in(item)?)))
                     .collect();
                 fields.sort_unstable_by_key(|(name, _)| *name);
                 Element::key(fields)

@@ -9,17 +9,16 @@ use serde_json::Value;
 use super::reset::reset_fields;
 use super::shape::Shape;
 use super::walk::{self, Comparison};
-use super::writer::Writer;
+use super::writer::FieldManager;
 use crate::kind::Kind;
 
 /// Converts objects whose kind has no built-in conversion, with the answers of a webhook.
-#[deprecated = "Convert=>Converter later 85260220"]
-pub trait Convert: fmt::Debug + Sync {
+pub trait Converter: fmt::Debug + Sync {
     /// The object in the version of `to`.
     fn convert(&self, object: &Value, to: &Kind) -> Value;
 }
 
-impl Writer<'_> {
+impl FieldManager<'_> {
     /// Converts an object of any version to that of `kind`.
     pub(crate) fn convert_to<'v>(&self, object: &'v Value, kind: &Kind) -> Cow<'v, Value> {
         let version = object.get("apiVersion").and_then(Value::as_str);
@@ -43,7 +42,7 @@ impl Writer<'_> {
         let live = live.map(|live| self.convert_to(live, &kind));
         let new = self.convert_to(new, &kind);
         let ignored = reset_fields(&kind, self.subresource);
-        let shape = Shape::of(kind.schema());
+        let shape = Shape::new(kind.schema());
         Some(walk::compare(shape, live.as_deref(), &new, ignored))
     }
 }

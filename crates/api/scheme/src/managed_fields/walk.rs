@@ -69,7 +69,7 @@ fn collect(shape: Shape<'_>, value: &Value) -> Node {
             for (name, field) in fields {
                 let mut node = collect(shape.field(name), field);
                 let is_empty = field.is_null() || field.as_object().is_some_and(Map::is_empty);
-                node.member |= is_empty || !shape.names(name);
+                node.member |= is_empty || !shape.has_field(name);
                 set.below.put(Element::field(name), node);
             }
         }

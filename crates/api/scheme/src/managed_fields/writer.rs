@@ -9,22 +9,21 @@ use super::fieldset::{Element, FieldSet};
 use super::managed::{self, Managed, ManagerKey};
 use super::reset::{empty_set, reset_fields, system_metadata, unowned_on_create};
 use super::shape::Shape;
-use super::versions::Convert;
+use super::versions::Converter;
 use super::walk::{self, Comparison};
 use crate::kind::{Kind, Subresource};
 
 /// Tracks field ownership for one write: its kind, subresource, manager and time.
 #[derive(Debug, Clone, Copy)]
-#[deprecated = "Writer=>FieldManager later 85260214"]
-pub struct Writer<'a> {
+pub struct FieldManager<'a> {
     pub(crate) kind: &'a Kind,
     pub(crate) subresource: Option<Subresource>,
     pub(crate) manager: &'a str,
     pub(crate) time: &'a str,
-    pub(crate) converter: Option<&'a dyn Convert>,
+    pub(crate) converter: Option<&'a dyn Converter>,
 }
 
-impl<'a> Writer<'a> {
+impl<'a> FieldManager<'a> {
     /// The field manager `manager`, writing an object at `time` (RFC 3339).
     pub fn new(kind: &'a Kind, manager: &'a str, time: &'a str) -> Self {
         let manager = if manager.is_empty() {
@@ -42,8 +41,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Uses `converter` for other versions, for kinds with a conversion webhook.
-    #[deprecated = "with=>with_converter later 85260215"]
-    pub fn with(self, converter: &'a dyn Convert) -> Self {
+    pub fn with_converter(self, converter: &'a dyn Converter) -> Self {
         Self {
             converter: Some(converter),
             ..self
@@ -51,8 +49,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Sets the subresource that is written.
-    #[deprecated = "to=>with_subresource later 85260216"]
-    pub fn to(self, subresource: Option<Subresource>) -> Self {
+    pub fn with_subresource(self, subresource: Option<Subresource>) -> Self {
         Self {
             subresource,
             ..self
@@ -69,7 +66,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(crate) fn shape(&self) -> Shape<'a> {
-        Shape::of(self.kind.schema())
+        Shape::new(self.kind.schema())
     }
 
     /// Fields that this type of write resets, and therefore never owns.
@@ -126,17 +123,16 @@ impl<'a> Writer<'a> {
     }
 
     /// Records a write that covers both the object and its status, as if they had been written separately.
-    #[deprecated = "update_parts=>update_with_status later 85260217"]
-    pub fn update_parts(&self, live: &Value, new: &mut Value) {
+    pub fn update_with_status(&self, live: &Value, new: &mut Value) {
         if let Some(mut entries) = self.entries(Some(live), new) {
             let mut changes = walk::compare(self.shape(), Some(live), new, empty_set());
             if self.kind.has_status() {
                 let status = changes.split_off(&Element::field("status"));
-                let writer = self.to(Some(Subresource::Status));
+                let writer = self.with_subresource(Some(Subresource::Status));
                 writer.release_in_other_versions(Some(live), new, &mut entries);
                 writer.record(status, &mut entries);
             }
-            let writer = self.to(None);
+            let writer = self.with_subresource(None);
             writer.release_in_other_versions(Some(live), new, &mut entries);
             writer.record(changes, &mut entries);
             managed::put(new, entries.finish());

@@ -5,14 +5,14 @@ use std::path::Path;
 use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_pki::{Pair, elliptic};
+use kontiki_pki::{CertKeyPair, elliptic};
 use serde_json::{Value, json};
 
 use super::{CONTEXT, REPLICAS_EXTENSION, USER, shared};
 use crate::json::{items, text};
 
 /// Writes a kubeconfig whose context `kontiki` points to `server`.
-pub fn write(path: &Path, server: &str, ca_pem: &str, identity: &Pair) -> Result<()> {
+pub fn write(path: &Path, server: &str, ca_pem: &str, identity: &CertKeyPair) -> Result<()> {
     write_with_replicas(path, server, &[], ca_pem, identity)
 }
 
@@ -23,7 +23,7 @@ pub fn write_with_replicas(
     server: &str,
     replicas: &[(String, String)],
     ca_pem: &str,
-    identity: &Pair,
+    identity: &CertKeyPair,
 ) -> Result<()> {
     let url = |endpoint: &String| format!("https://{endpoint}");
     let has_others = replicas.iter().any(|(_, endpoint)| url(endpoint) != server);

@@ -8,7 +8,7 @@ use kontiki_proto::cluster::WatchReplicasResponse;
 
 use super::{CONTEXT, KubeconfigArgs};
 use crate::api::ApiClient;
-use crate::config::Access;
+use crate::config::ClientConfig;
 use crate::grpc;
 
 impl KubeconfigArgs {
@@ -23,12 +23,12 @@ impl KubeconfigArgs {
     }
 
     /// Like [`load`](Self::load), but points to another replica if the kubeconfig's server is not serving.
-    pub async fn load_with_failover(&self) -> Result<Access> {
+    pub async fn load_with_failover(&self) -> Result<ClientConfig> {
         Ok(self.find_replica().await?.0)
     }
 
     /// Like `load_with_failover`, and also returns the list of replicas if one was received.
-    pub async fn find_replica(&self) -> Result<(Access, Option<WatchReplicasResponse>)> {
+    pub async fn find_replica(&self) -> Result<(ClientConfig, Option<WatchReplicasResponse>)> {
         let config = self.read()?;
         let client_config = self.resolve(&config).await?;
         let listed = config.replicas()?;
@@ -63,7 +63,10 @@ impl KubeconfigArgs {
 }
 
 /// Without a quorum, a replica that responds can still say what is wrong. And another Kubernetes API server may not speak gRPC.
-fn last_resort(client_config: &Access, no_replica: NoReplica) -> Result<Access, NoReplica> {
+fn last_resort(
+    client_config: &ClientConfig,
+    no_replica: NoReplica,
+) -> Result<ClientConfig, NoReplica> {
     let NoReplica(failures) = &no_replica;
     if let [(_, Failure::Unreachable(_))] = failures[..] {
         return Ok(client_config.clone());
@@ -79,7 +82,7 @@ fn last_resort(client_config: &Access, no_replica: NoReplica) -> Result<Access, 
 }
 
 /// Caches the members for a copied kubeconfig, which no replica keeps up to date. A local cluster needs no cache.
-fn cache_file(client_config: &Access) -> Option<PathBuf> {
+fn cache_file(client_config: &ClientConfig) -> Option<PathBuf> {
     let variable =
         |name| Some(PathBuf::from(std::env::var_os(name)?)).filter(|it| it.is_absolute());
     let cache = variable("XDG_CACHE_HOME").or_else(|| Some(variable("HOME")?.join(".cache")))?;

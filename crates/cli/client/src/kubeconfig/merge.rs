@@ -9,13 +9,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderMap, HeaderName, Uri};
 use kontiki_io::{files, output};
-use kontiki_pki::{Pair, elliptic};
+use kontiki_pki::{CertKeyPair, elliptic};
 use kube_client::config::{AuthInfo, Cluster, Context, ExecConfig, Kubeconfig, KubeconfigError};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize as _;
 
 use super::REPLICAS_EXTENSION;
-use crate::config::{Access, ConnectOptions};
+use crate::config::{ClientConfig, ConnectOptions};
 
 /// One or more kubeconfig files, with a selected context.
 pub struct MergedKubeconfig {
@@ -96,7 +96,7 @@ impl MergedKubeconfig {
     }
 
     /// The server, its authorities, and the credentials that come from files.
-    pub fn static_config(&self) -> Result<Access> {
+    pub fn static_config(&self) -> Result<ClientConfig> {
         let Self { cluster, user, .. } = self;
         // `kube-client` only exposes the key and the token by serializing them.
         let secrets = serde_json::to_value(user)?;
@@ -121,10 +121,10 @@ impl MergedKubeconfig {
         let (files, name) = (&self.files, self.cluster_name());
         let server = normalize_server(cluster.server.as_deref().unwrap_or_default())
             .with_context(|| format!("{files}: invalid server of cluster {name:?}"))?;
-        Ok(Access {
+        Ok(ClientConfig {
             server,
             ca_pem: ca.unwrap_or_default(),
-            identity: cert.zip(key).map(|(cert_pem, key_pem)| Pair {
+            identity: cert.zip(key).map(|(cert_pem, key_pem)| CertKeyPair {
                 cert_pem,
                 key_pem: elliptic::from_kubeconfig(&key_pem),
             }),
@@ -176,7 +176,7 @@ impl MergedKubeconfig {
 
     /// Refuses a user with `auth-provider`, `username` or `password`. Beside a client certificate or `token`, and without
     /// `exec`, these fields only cause a warning, because existing scripts rely on such entries.
-    pub fn check_unsupported_fields(&self, config: &Access) -> Result<()> {
+    pub fn check_unsupported_fields(&self, config: &ClientConfig) -> Result<()> {
         static WARNING: Once = Once::new();
         let user = serde_json::to_value(&self.user)?;
         let is_set = |field: &str| !user[field].is_null() && user[field] != "";

@@ -51,7 +51,9 @@ async fn request_hosts(
     hosts: &[String],
 ) -> Result<()> {
     let missing = |cert_pem: &str| {
-        anyhow::Ok(Subject::of_client(&kontiki_pki::first_der(cert_pem)?)?.missing_hosts(hosts))
+        anyhow::Ok(
+            Subject::from_client_cert(&kontiki_pki::first_der(cert_pem)?)?.missing_hosts(hosts),
+        )
     };
     let credentials = cert_files.load()?.context("the certificate is missing")?;
     let before = missing(&credentials.pair.cert_pem)?;
@@ -80,8 +82,9 @@ async fn request_hosts(
 /// Whether a gateway has to serve `latest` instead of `served`. After a mere renewal it waits as long as it can, because
 /// clients may not know the newest authority yet.
 pub fn supersedes(latest: &super::Credentials, served_cert_pem: &str) -> Result<bool> {
-    let hosts = |pem: &str| anyhow::Ok(Subject::of_client(&kontiki_pki::first_der(pem)?)?.hosts);
-    let with_latest_key = kontiki_pki::Pair {
+    let hosts =
+        |pem: &str| anyhow::Ok(Subject::from_client_cert(&kontiki_pki::first_der(pem)?)?.hosts);
+    let with_latest_key = kontiki_pki::CertKeyPair {
         cert_pem: served_cert_pem.to_owned(),
         key_pem: latest.pair.key_pem.clone(),
     };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use kontiki_agent::{
-    Agent, AgentConfig as Node, Capacity, IngressPorts, NetworkConfig, Part, Thresholds,
+    Agent, AgentConfig as Node, Capacity, IngressPorts, NetworkConfig, Threshold, Thresholds,
 };
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
@@ -100,7 +100,7 @@ pub async fn run(args: Args) -> Result<()> {
         config.servers.push(join.endpoint);
     }
     let node = node(&config)?;
-    node.replicas.learn(&learned);
+    node.replicas.set_members(&learned);
     if node.replicas.candidates().is_empty() {
         bail!(
             "no replica is configured; pass --server HOST:PORT, or set `servers` in the config file"
@@ -194,7 +194,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         },
         data_dir: config.data_dir.clone(),
         node_ip: config.node_address,
-        node_second_ip: config.node_ipv6_address,
+        node_ipv6: config.node_ipv6_address,
         labels: labels(&config.labels)?,
         capacity: None,
         reserved: reserved(&config.system_reserved)?,
@@ -245,9 +245,9 @@ fn thresholds(texts: &BTreeMap<String, String>) -> Result<Thresholds> {
                 if percent > 100 {
                     bail!(invalid());
                 }
-                Part::Percent(percent)
+                Threshold::Percent(percent)
             }
-            None => Part::Bytes(u64::try_from(memory_bytes(text).with_context(invalid)?)?),
+            None => Threshold::Bytes(u64::try_from(memory_bytes(text).with_context(invalid)?)?),
         };
         match signal.as_str() {
             "memory.available" => thresholds.memory = part,
@@ -295,8 +295,8 @@ mod tests {
             ("nodefs.available", "10%"),
         ]));
         let expected = Thresholds {
-            memory: Part::Bytes(200 << 20),
-            disk: Part::Percent(10),
+            memory: Threshold::Bytes(200 << 20),
+            disk: Threshold::Percent(10),
         };
         assert_eq!(found.unwrap(), expected);
         for (signal, text) in [

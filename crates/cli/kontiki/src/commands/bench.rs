@@ -103,7 +103,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
     let disk = args.disk.or(args.data_dir);
     let version = load.client.get("/version").await?.json()?;
     let settings = json!({
-        "server": load.client.access().server,
+        "server": load.client.config().server,
         "version": version["gitVersion"],
         "connections": load.connections,
         "count": load.count,

@@ -16,7 +16,7 @@ use kontiki_client::{grpc, kubeconfig};
 use kontiki_io::output::Progress;
 use kontiki_io::{files, output};
 use kontiki_join::renewal;
-use kontiki_pki::{Pair, elliptic};
+use kontiki_pki::{CertKeyPair, elliptic};
 use kontiki_proto::cluster::{
     GetCertificatesRequest, GetCertificatesResponse, RenewCertificateRequest,
     RotateAuthoritiesRequest,
@@ -222,7 +222,7 @@ async fn renew(kubeconfig: &KubeconfigArgs, key_change: KeyChange) -> Result<()>
 }
 
 /// The key as it is embedded in the kubeconfig; `None` if it is not embedded, or is shared with another certificate.
-fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &Pair) -> Result<Option<String>> {
+fn embedded_key(kubeconfig: &KubeconfigArgs, pair: &CertKeyPair) -> Result<Option<String>> {
     let paths = kubeconfig.files();
     let texts = paths.iter().map(|path| files::read(path));
     let text = texts.collect::<Result<String>>()?;

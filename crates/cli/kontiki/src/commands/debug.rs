@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use kontiki_client::api::ApiClient;
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_client::json::items;
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -136,7 +136,7 @@ impl Bundle {
         }
     }
 
-    async fn cluster(&mut self, client_config: &Access) {
+    async fn cluster(&mut self, client_config: &ClientConfig) {
         let members = match with_timeout(status(client_config)).await {
             Ok((members, text)) => {
                 self.add("cluster/status.txt", &text);
@@ -178,7 +178,7 @@ impl Bundle {
 }
 
 /// Returns the id and API endpoint of each member, and the cluster's status as text.
-async fn status(client_config: &Access) -> Result<(Vec<(u64, String)>, String)> {
+async fn status(client_config: &ClientConfig) -> Result<(Vec<(u64, String)>, String)> {
     let mut cluster = grpc::cluster(client_config).await?;
     let status = grpc::call(cluster.get_status(GetStatusRequest {})).await?;
     let encryption = cluster.get_encryption(GetEncryptionRequest {}).await;
@@ -192,7 +192,7 @@ async fn status(client_config: &Access) -> Result<(Vec<(u64, String)>, String)> 
     Ok((members.collect(), text))
 }
 
-async fn text(client_config: &Access, path: &str) -> Result<String> {
+async fn text(client_config: &ClientConfig, path: &str) -> Result<String> {
     let response = ApiClient::new(client_config)?.get(path).await?;
     Ok(String::from_utf8_lossy(&response.body).into_owned())
 }
@@ -204,7 +204,7 @@ async fn with_timeout<T>(response: impl Future<Output = Result<T>>) -> Result<T>
         .context("the request timed out")?
 }
 
-async fn objects(client_config: &Access, path: &str) -> Result<String> {
+async fn objects(client_config: &ClientConfig, path: &str) -> Result<String> {
     let path = format!("{path}?limit={MAX_OBJECTS}");
     let list = ApiClient::new(client_config)?.get(&path).await?.json()?;
     let selected: Vec<Value> = items(&list["items"]).iter().map(select_fields).collect();

@@ -62,7 +62,7 @@ pub async fn run(args: Args) -> Result<()> {
     problems
         .iter()
         .for_each(|line| println!("  {}", output::single_line(line)));
-    if let Some((plugin, reason)) = &report.everywhere {
+    if let Some((plugin, reason)) = &report.pre_filter_failure {
         println!("\nNo node fits: {reason} ({plugin})");
     }
     if report.nodes.is_empty() {
@@ -125,11 +125,16 @@ fn print_nodes(pod: &Value, report: &Report) {
     let current_node = text(&pod["spec"]["nodeName"]);
     let mut rows = Vec::new();
     let mut nodes: Vec<&NodeReport> = report.nodes.iter().collect();
-    nodes.sort_by_key(|node| (!node.refusals.is_empty(), std::cmp::Reverse(node.total())));
+    nodes.sort_by_key(|node| {
+        (
+            !node.filter_failures.is_empty(),
+            std::cmp::Reverse(node.total()),
+        )
+    });
     for node in nodes {
         let mark = if node.node == current_node { "*" } else { "" };
         let name = format!("{}{mark}", node.node);
-        if node.refusals.is_empty() && report.everywhere.is_none() {
+        if node.filter_failures.is_empty() && report.pre_filter_failure.is_none() {
             let scores = node
                 .scores
                 .iter()
@@ -140,7 +145,7 @@ fn print_nodes(pod: &Value, report: &Report) {
             let (name, total) = (name.clone(), node.total().to_string());
             rows.push(vec![name, "yes".into(), total, scores, String::new()]);
         }
-        for (idx, refusal) in node.refusals.iter().enumerate() {
+        for (idx, refusal) in node.filter_failures.iter().enumerate() {
             let (name, no) = match idx {
                 0 => (name.clone(), "no"),
                 _ => (String::new(), ""),
@@ -155,20 +160,20 @@ fn print_nodes(pod: &Value, report: &Report) {
 
 fn to_json(pod: &Value, problems: &[String], report: &Report) -> Value {
     let node = |node: &NodeReport| {
-        let refusals = node.refusals.iter().map(|it| {
+        let refusals = node.filter_failures.iter().map(|it| {
             json!({"plugin": it.plugin, "reasons": it.reasons, "remedy": it.remedy,
                 "preemptionMayHelp": it.is_resolvable})
         });
         let scores = node.scores.iter().map(|(plugin, score)| (*plugin, *score));
         json!({
             "node": node.node,
-            "fits": node.refusals.is_empty() && report.everywhere.is_none(),
+            "fits": node.filter_failures.is_empty() && report.pre_filter_failure.is_none(),
             "refusals": refusals.collect::<Vec<_>>(),
             "scores": scores.collect::<std::collections::BTreeMap<_, _>>(),
             "total": node.total(),
         })
     };
-    let everywhere = report.everywhere.as_ref();
+    let everywhere = report.pre_filter_failure.as_ref();
     json!({
         "namespace": pod["metadata"]["namespace"],
         "name": pod["metadata"]["name"],

@@ -7,7 +7,7 @@ use futures::TryStreamExt as _;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_local::images::{LocalImage, copy_to_nodes, engine, node_names};
 use kontiki_runtime::Runtime as _;
-use kontiki_runtime::images::{SAMPLE_REPOSITORY, build_sample, whole};
+use kontiki_runtime::images::{SAMPLE_REPOSITORY, archive_stream, build_sample};
 
 const VERSIONS: [&str; 2] = ["v1", "v2"];
 #[derive(Debug, clap::Args)]
@@ -47,7 +47,7 @@ async fn sample() -> Result<()> {
     let engine = engine().await?;
     for version in VERSIONS {
         let reference = format!("{SAMPLE_REPOSITORY}:{version}");
-        let loaded = engine.load(whole(build_sample(version))).await;
+        let loaded = engine.load(archive_stream(build_sample(version))).await;
         loaded.with_context(|| format!("failed to load {reference}"))?;
         println!("{reference}");
     }

@@ -12,7 +12,7 @@ use kontiki_base::clock::SystemClock;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::{PKI, S3Config, STORE, ServerConfig};
-use kontiki_consensus::KEYRING;
+use kontiki_consensus::KEYRING_FILE;
 use kontiki_consensus::offline::{self, Keys};
 use kontiki_io::output::Progress;
 use kontiki_io::{files, output};
@@ -292,7 +292,7 @@ fn save_keys(dir: &Path, keys: &Keys) -> Result<()> {
     files::create_private_dir(dir)?;
     for (name, content) in keys {
         // Names are used as paths, so a forged snapshot could otherwise write anywhere.
-        if name != KEYRING && !kontiki_pki::SERVER_FILES.contains(&name.as_str()) {
+        if name != KEYRING_FILE && !kontiki_pki::SERVER_FILES.contains(&name.as_str()) {
             bail!("the snapshot contains an unknown key file {name:?}");
         }
         files::write_private(&dir.join(name), content.as_bytes())?;

@@ -4,11 +4,11 @@
 use anyhow::Result;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output;
-use kontiki_rest::Build;
+use kontiki_rest::BuildInfo;
 use serde_json::{Value, json};
 
 /// The commit that `build.rs` embeds. Replicas serve it at `/version`.
-pub const BUILD: Build = Build {
+pub const BUILD: BuildInfo = BuildInfo {
     commit: env!("KONTIKI_COMMIT"),
     tree_state: env!("KONTIKI_TREE_STATE"),
     date: env!("KONTIKI_DATE"),

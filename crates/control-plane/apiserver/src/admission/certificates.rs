@@ -3,7 +3,7 @@
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
@@ -67,12 +67,12 @@ fn authorize_signer(request: &Request<'_>, old: &Value, verb: &str) -> Result<()
         let attributes = Attributes {
             user: &request.context.user,
             namespace: "",
-            ask: Ask {
+            ask: RequestAttributes {
                 verb,
                 group: GROUP,
                 resource: "signers",
                 name,
-                ..Ask::default()
+                ..RequestAttributes::default()
             },
             node_name: None,
         };

@@ -2,7 +2,7 @@
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;
-use kontiki_kinds::core::persistent_volume_claim::check_growth;
+use kontiki_kinds::core::persistent_volume_claim::admit_resize;
 use serde_json::Value;
 
 use super::{OperationMatcher, Plugin, Request};
@@ -31,7 +31,7 @@ impl Plugin for ClaimResize {
                     .find(resources::STORAGE_CLASSES, "", name)?;
             class.typed::<Value>().ok()
         };
-        let checked = check_growth(new, old, class_named);
+        let checked = admit_resize(new, old, class_named);
         checked.map_err(|denied| request.forbidden(new, &denied.0))
     }
 }

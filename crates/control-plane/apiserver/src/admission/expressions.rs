@@ -7,7 +7,7 @@ use kontiki_base::resources;
 use kontiki_cel::{
     Authorizer, Authz, Budget, Check, Decision, EvalError, Program, Type, Value as Cel, Variables,
 };
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ impl Conditions {
         let conditions = conditions.as_array().into_iter().flatten();
         let compiled = conditions.map(|condition| {
             let source = condition["expression"].as_str().unwrap_or_default();
-            let program = kontiki_cel::admission::condition(source, environment);
+            let program = kontiki_cel::admission::compile_condition(source, environment);
             Condition {
                 name: condition["name"].as_str().unwrap_or_default().to_owned(),
                 program: program.map_err(|error| format!("compilation error: {error}")),
@@ -51,7 +51,7 @@ impl Conditions {
 
     /// Whether all conditions are true. A false one decides the result even if others failed to evaluate.
     pub(super) fn evaluate_all<'a>(&'a self, variables: &Variables<'a>) -> Result<bool, String> {
-        let mut budget = Budget::units(kontiki_cel::MATCH_CONDITIONS_UNITS);
+        let mut budget = Budget::new(kontiki_cel::MATCH_CONDITIONS_UNITS);
         let mut errors = Vec::new();
         for condition in &self.0 {
             match condition.evaluate(variables, &mut budget) {
@@ -84,9 +84,9 @@ pub(super) fn evaluate_limited<T>(
     budget: &mut Budget,
     evaluate: impl FnOnce(&mut Budget) -> Result<T, EvalError>,
 ) -> Result<T, EvalError> {
-    let mut part = budget.part(kontiki_cel::PER_CALL_UNITS);
+    let mut part = budget.sub_budget(kontiki_cel::PER_CALL_UNITS);
     let value = evaluate(&mut part);
-    budget.settle(kontiki_cel::PER_CALL_UNITS, &part);
+    budget.deduct(kontiki_cel::PER_CALL_UNITS, &part);
     value
 }
 
@@ -141,12 +141,12 @@ impl<'a> VariableSource<'a> {
 
     /// The variables that all admission expressions can use.
     pub(super) fn variables<'s>(&'s self, request_type: &'s Type) -> Variables<'s> {
-        let object = |object: Option<&'s Value>| object.map_or(Cel::Null, Cel::json);
+        let object = |object: Option<&'s Value>| object.map_or(Cel::Null, Cel::from_json);
         let check = Authz::resource(&self.authorizer, self.check.clone());
         Variables::new()
             .with("object", object(self.versioned.new.as_deref()))
             .with("oldObject", object(self.versioned.old.as_deref()))
-            .with("request", Cel::of(&self.request, request_type))
+            .with("request", Cel::from_typed_json(&self.request, request_type))
             .with("namespaceObject", object(self.namespace.as_ref()))
             .with("authorizer", Cel::Authz(Authz::new(&self.authorizer)))
             .with("authorizer.requestResource", Cel::Authz(check))
@@ -172,7 +172,7 @@ impl Authorizer for CelAuthorizer<'_> {
         let attributes = Attributes {
             user: account.as_ref().unwrap_or(self.user),
             namespace: &check.namespace,
-            ask: Ask {
+            ask: RequestAttributes {
                 verb: &check.verb,
                 group: &check.group,
                 resource: &check.resource,

@@ -42,7 +42,7 @@ impl Plugin for LimitRanger {
     }
 
     fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
-        if Meta::of(new).is_deleting() {
+        if Meta::new(new).is_deleting() {
             return Ok(());
         }
         for range in request.all_in_namespace::<LimitRange>(resources::LIMIT_RANGES)? {

@@ -8,7 +8,7 @@ use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
-use kontiki_policy::pod_security::{Checked, Level, Policy, Standard, Violations, evaluate};
+use kontiki_policy::pod_security::{Level, PodView, Policy, Standard, Violations, evaluate};
 use kontiki_scheme::kind::Subresource;
 use serde_json::Value;
 
@@ -97,7 +97,7 @@ fn has_policy(request: &Request<'_>) -> bool {
 fn policy_of_namespace(request: &Request<'_>, effects: &mut Effects) -> Option<Policy> {
     let snapshot = request.server.store().snapshot();
     let namespace = snapshot.find(resources::NAMESPACES, "", &request.target.namespace)?;
-    let (policy, errors) = Policy::of_labels(&namespace.value());
+    let (policy, errors) = Policy::from_labels(&namespace.value());
     if !errors.is_empty() {
         let errors: Vec<String> = errors.iter().map(ToString::to_string).collect();
         annotate(
@@ -122,17 +122,17 @@ fn pod(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), 
     let Some(policy) = policy_of_namespace(request, effects) else {
         return Ok(());
     };
-    let pod_view = PodView::new(new)
+    let decoded = DecodedPod::new(new)
         .map_err(|error| request.forbidden(new, &format!("failed to decode the pod: {error}")))?;
     annotate(effects, "enforce-policy", policy.enforce.to_string());
-    let enforced = pod_view.violations(policy.enforce);
-    pod_view.audit(policy.audit, effects);
+    let enforced = decoded.violations(policy.enforce);
+    decoded.audit(policy.audit, effects);
     if let Some(violations) = enforced {
         let (standard, details) = (policy.enforce, violations.details());
         let message = format!("violates PodSecurity \"{standard}\": {details}");
         return Err(request.forbidden(new, &message));
     }
-    pod_view.warn(policy.warn, effects);
+    decoded.warn(policy.warn, effects);
     Ok(())
 }
 
@@ -142,20 +142,20 @@ fn template(request: &Request<'_>, resource: &str, new: &Value, effects: &mut Ef
         return;
     };
     // A template only causes warnings. If it does not decode, its pods are rejected.
-    let Ok(pod_view) = PodView::new(template) else {
+    let Ok(decoded) = DecodedPod::new(template) else {
         return;
     };
-    pod_view.audit(policy.audit, effects);
-    pod_view.warn(policy.warn, effects);
+    decoded.audit(policy.audit, effects);
+    decoded.warn(policy.warn, effects);
 }
 
 /// The parts of a pod or template that the checks read.
-struct PodView {
+struct DecodedPod {
     annotations: BTreeMap<String, String>,
     spec: k8s_openapi::api::core::v1::PodSpec,
 }
 
-impl PodView {
+impl DecodedPod {
     fn new(pod: &Value) -> serde_json::Result<Self> {
         Ok(Self {
             annotations: decode(pod.pointer("/metadata/annotations"))?,
@@ -164,7 +164,7 @@ impl PodView {
     }
 
     fn violations(&self, standard: Standard) -> Option<Violations> {
-        let checked = Checked {
+        let checked = PodView {
             annotations: &self.annotations,
             spec: &self.spec,
         };
@@ -216,11 +216,11 @@ fn is_significant(new: &Value, old: &Value) -> bool {
 }
 
 fn namespace(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), Status> {
-    let (policy, errors) = Policy::of_labels(new);
+    let (policy, errors) = Policy::from_labels(new);
     let Some(old) = request.old else {
         return reject_invalid(request, new, &errors);
     };
-    let (before, old_errors) = Policy::of_labels(old);
+    let (before, old_errors) = Policy::from_labels(old);
     if errors != old_errors {
         reject_invalid(request, new, &errors)?;
     }
@@ -263,11 +263,12 @@ fn existing_pod_warnings(request: &Request<'_>, enforce: Standard) -> Vec<String
     let mut counts: BTreeMap<String, (String, usize)> = BTreeMap::new();
     for pod in checked {
         let value = pod.value();
-        if let Some(violations) = PodView::new(&value).map_or_else(
-            |error| Some(format!("failed to decode the pod: {error}")),
-            |pod| pod.violations(enforce),
-        ) {
-            let name = Meta::of(&value).name().to_owned();
+        if let Some(violations) = DecodedPod::new(&value)
+            .inspect_err(|error| tracing::warn!(%error, "failed to check a stored pod"))
+            .ok()
+            .and_then(|pod| pod.violations(enforce))
+        {
+            let name = Meta::new(&value).name().to_owned();
             let first = (name.clone(), 0);
             let count = counts.entry(violations.reasons()).or_insert(first);
             count.0 = name.min(count.0.clone());

@@ -16,7 +16,7 @@ use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_kinds::core::resource_quota;
 use kontiki_policy::quota;
-use kontiki_policy::quota::{Change, Owned};
+use kontiki_policy::quota::{Change, OwnedSubject};
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Object, Op};
 use serde_json::{Value, json};
@@ -79,11 +79,11 @@ fn charge(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(
         .map(|object| pending_quota(object, effects))
         .collect::<Result<_, _>>()?;
     let resource = request.target.kind.resource();
-    let new_object = Owned::of(resource, new);
-    let old_object = request.old.map(|old| Owned::of(resource, old));
+    let new_object = OwnedSubject::decode(resource, new);
+    let old_object = request.old.map(|old| OwnedSubject::decode(resource, old));
     let change = Change {
         new: new_object.subject(),
-        old: old_object.as_ref().map(Owned::subject),
+        old: old_object.as_ref().map(OwnedSubject::subject),
     };
     let typed: Vec<&ResourceQuota> = quotas.iter().map(|quota| &quota.typed).collect();
     let charges = quota::charge(&typed, &change, request.server.now_unix_ms())

@@ -78,7 +78,7 @@ impl Plugin for ServiceAccount {
 }
 
 fn is_mirror(pod: &Value) -> bool {
-    Meta::of(pod).annotation(MIRROR).is_some()
+    Meta::new(pod).annotation(MIRROR).is_some()
 }
 
 fn account_name(pod: &Value) -> &str {
@@ -115,7 +115,7 @@ async fn check(request: &Request<'_>, pod: &Value) -> Result<(), Status> {
         };
     }
     if account_name(pod).is_empty() {
-        let (namespace, name) = (&request.target.namespace, Meta::of(pod).name());
+        let (namespace, name) = (&request.target.namespace, Meta::new(pod).name());
         let message = format!("no service account specified for pod {namespace}/{name}");
         return Err(request.forbidden(pod, &message));
     }

@@ -2,7 +2,9 @@
 //! while they are in use. A controller removes it (`protection` in `kontiki-controllers`).
 
 use kontiki_apimachinery::meta::add_finalizer;
-use kontiki_apimachinery::volumes::{ATTRIBUTES_CLASS_IN_USE, CLAIM_IN_USE, VOLUME_IN_USE};
+use kontiki_apimachinery::volumes::{
+    PV_PROTECTION_FINALIZER, PVC_PROTECTION_FINALIZER, VAC_PROTECTION_FINALIZER,
+};
 use kontiki_base::resources;
 use kontiki_base::status::Status;
 use serde_json::Value;
@@ -24,9 +26,9 @@ impl Plugin for StorageObjectInUseProtection {
 
     fn mutate_sync(&self, request: &Request<'_>, new: &mut Value) -> Result<(), Status> {
         let finalizer = match &**request.target.kind.resource() {
-            resources::PERSISTENT_VOLUME_CLAIMS => CLAIM_IN_USE,
-            resources::PERSISTENT_VOLUMES => VOLUME_IN_USE,
-            _ => ATTRIBUTES_CLASS_IN_USE,
+            resources::PERSISTENT_VOLUME_CLAIMS => PVC_PROTECTION_FINALIZER,
+            resources::PERSISTENT_VOLUMES => PV_PROTECTION_FINALIZER,
+            _ => VAC_PROTECTION_FINALIZER,
         };
         add_finalizer(new, finalizer);
         Ok(())

@@ -20,7 +20,7 @@ impl Plugin for TraceContext {
 
     fn mutate_sync(&self, _: &Request<'_>, new: &mut Value) -> Result<(), Status> {
         let metadata = metadata_mut(new);
-        if let Some(context) = trace::header() {
+        if let Some(context) = trace::traceparent() {
             let annotations = metadata.entry("annotations").or_insert(Value::Null);
             object_mut(annotations).insert(trace::ANNOTATION.to_owned(), context.into());
         } else if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {

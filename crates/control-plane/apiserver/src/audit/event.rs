@@ -7,7 +7,7 @@ use kontiki_apimachinery::time;
 use kontiki_policy::audit::{Decision, Stage};
 use serde_json::{Value, json};
 
-use super::Received;
+use super::ReceivedRequest;
 use crate::request::User;
 
 /// The approximate size of an entry without its objects.
@@ -15,7 +15,7 @@ const ENTRY_BYTES: usize = 1024;
 
 /// The record of one stage. The log's writer renders it, so that requests do not pay for that.
 pub(super) struct Entry {
-    pub(super) received: Arc<Received>,
+    pub(super) received: Arc<ReceivedRequest>,
     pub(super) received_ms: u64,
     pub(super) stage: Stage,
     pub(super) stage_ms: u64,

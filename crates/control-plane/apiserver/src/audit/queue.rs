@@ -18,20 +18,19 @@ pub(super) struct Queue {
 }
 
 /// The receiving end of the queue, which returns entries as lines of the log.
-#[deprecated = "Entries=>AuditReceiver later 428910011"]
-pub struct Entries {
+pub struct AuditReceiver {
     receiver: mpsc::Receiver<Entry>,
     queued_bytes: Arc<AtomicUsize>,
 }
 
-pub(super) fn bounded() -> (Queue, Entries) {
+pub(super) fn bounded() -> (Queue, AuditReceiver) {
     let (sender, receiver) = mpsc::channel(AUDIT_QUEUE_ENTRIES);
     let queued_bytes = Arc::new(AtomicUsize::new(0));
     let queue = Queue {
         sender,
         queued_bytes: Arc::clone(&queued_bytes),
     };
-    let entries = Entries {
+    let entries = AuditReceiver {
         receiver,
         queued_bytes,
     };
@@ -52,7 +51,7 @@ impl Queue {
     }
 }
 
-impl Entries {
+impl AuditReceiver {
     /// Waits for entries and renders one per line. Returns `None` once all auditors are dropped.
     pub async fn lines(&mut self) -> Option<Vec<u8>> {
         let mut batch = Vec::new();

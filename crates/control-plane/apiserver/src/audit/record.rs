@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::event::Entry;
-use super::{About, Inner, Received};
+use super::{AuditAttributes, Inner, ReceivedRequest};
 use crate::request::{Target, User};
 
 /// The annotation of a record whose object was too large, as in upstream's truncating backend.
@@ -31,12 +31,11 @@ const SEALED: &str = "kontiki.io/sealed-at-rest";
 
 /// A handle to a request's audit record. It does nothing if the request is not audited.
 #[derive(Clone, Default)]
-#[deprecated = "Trail=>AuditContext later 428910001"]
-pub struct Trail(Option<Arc<Record>>);
+pub struct AuditContext(Option<Arc<Record>>);
 
 struct Record {
     auditor: Arc<Inner>,
-    received: Arc<Received>,
+    received: Arc<ReceivedRequest>,
     received_ms: u64,
     state: Mutex<State>,
 }
@@ -55,8 +54,8 @@ struct State {
     is_complete: bool,
 }
 
-impl Trail {
-    pub(super) fn new(auditor: Arc<Inner>, received: Received) -> Self {
+impl AuditContext {
+    pub(super) fn new(auditor: Arc<Inner>, received: ReceivedRequest) -> Self {
         let received_ms = auditor.clock.unix_ms();
         Self(Some(Arc::new(Record {
             auditor,
@@ -67,8 +66,7 @@ impl Trail {
     }
 
     /// A separate record for one write of a batch.
-    #[deprecated = "part=>for_batch_item later 428910010"]
-    pub fn part(&self) -> Self {
+    pub fn for_batch_item(&self) -> Self {
         Self(self.0.as_ref().map(|record| {
             Arc::new(Record {
                 auditor: Arc::clone(&record.auditor),
@@ -114,16 +112,14 @@ impl Trail {
     }
 
     /// Sets the verb and target, and evaluates the policy. Later calls do nothing.
-    #[deprecated = "about=>set_attributes later 428910002"]
-    pub fn about(&self, about: impl FnOnce() -> About) {
+    pub fn set_attributes(&self, about: impl FnOnce() -> AuditAttributes) {
         if let Some(record) = &self.0 {
             record.decide(about, true);
         }
     }
 
     /// Records the impersonated user.
-    #[deprecated = "impersonates=>set_impersonated_user later 428910003"]
-    pub fn impersonates(&self, user: &User) {
+    pub fn set_impersonated_user(&self, user: &User) {
         self.update_state(|state| state.impersonated = Some(user.clone()));
     }
 
@@ -141,8 +137,7 @@ impl Trail {
     }
 
     /// Records the request body, and takes the object's name from it if the path has none.
-    #[deprecated = "sends=>record_request later 428910004"]
-    pub fn sends(&self, body: &Value) {
+    pub fn record_request(&self, body: &Value) {
         if self.level() == Level::None {
             return;
         }
@@ -161,29 +156,25 @@ impl Trail {
     }
 
     /// Whether the policy records the response body.
-    #[deprecated = "wants_answer=>wants_response later 428910005"]
-    pub fn wants_answer(&self) -> bool {
+    pub fn wants_response(&self) -> bool {
         self.level() == Level::RequestResponse
     }
 
     /// Records the response body, if the policy asks for it.
-    #[deprecated = "answers=>record_response later 428910006"]
-    pub fn answers(&self, json: impl FnOnce() -> Bytes) {
-        if self.wants_answer() {
+    pub fn record_response(&self, json: impl FnOnce() -> Bytes) {
+        if self.wants_response() {
             let json = json();
             self.update_state(|state| state.response_object = state.within_limit(json));
         }
     }
 
     /// Marks the response as too large to record.
-    #[deprecated = "answers_too_much=>mark_truncated later 428910007"]
-    pub fn answers_too_much(&self) {
+    pub fn mark_truncated(&self) {
         self.annotate(TRUNCATED, || "true".into());
     }
 
     /// Emits `ResponseStarted` for a long-running request.
-    #[deprecated = "started=>response_started later 428910008"]
-    pub fn started(&self, code: u16) {
+    pub fn response_started(&self, code: u16) {
         if let Some(record) = &self.0 {
             let mut state = record.state.lock();
             state.response_status = Some(success(code));
@@ -209,8 +200,12 @@ impl Trail {
     }
 
     /// Records a request that failed authentication: one event, at the same stage as in upstream.
-    #[deprecated = "refused=>record_unauthenticated later 428910009"]
-    pub fn refused(&self, about: impl FnOnce() -> About, status: &Status, message: &str) {
+    pub fn record_unauthenticated(
+        &self,
+        about: impl FnOnce() -> AuditAttributes,
+        status: &Status,
+        message: &str,
+    ) {
         if let Some(record) = &self.0 {
             record.decide(about, false);
             let mut tree = failure(status.http_code(), &status.to_json());
@@ -223,7 +218,7 @@ impl Trail {
     }
 }
 
-impl fmt::Debug for Trail {
+impl fmt::Debug for AuditContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("AuditContext").field(&self.id()).finish()
     }
@@ -244,12 +239,12 @@ impl State {
 }
 
 impl Record {
-    fn decide(&self, about: impl FnOnce() -> About, emit_received: bool) {
+    fn decide(&self, about: impl FnOnce() -> AuditAttributes, emit_received: bool) {
         let mut state = self.state.lock();
         if state.decision.is_some() {
             return;
         }
-        let About { verb, target } = about();
+        let AuditAttributes { verb, target } = about();
         let path = self.received.uri.split('?').next().unwrap_or_default();
         let user = self.received.user.as_ref();
         let mut decision = self.auditor.policy.decide(&RequestInfo {
@@ -261,7 +256,7 @@ impl Record {
             path,
             resource: target.as_ref().map(resource_of),
         });
-        let is_sealed = |target: &Target| self.auditor.encrypted.contain(target.kind.resource());
+        let is_sealed = |target: &Target| self.auditor.encrypted.contains(target.kind.resource());
         if decision.level > Level::Metadata && target.as_ref().is_some_and(is_sealed) {
             decision.level = Level::Metadata;
             state.annotations.push((SEALED.into(), "true".into()));
@@ -276,7 +271,7 @@ impl Record {
 
     fn complete(&self, code: u16, status: Option<&Value>, stage: Stage) {
         // A request that failed before its target was known is recorded as a non-resource request.
-        let about = || About {
+        let about = || AuditAttributes {
             verb: "post".into(),
             target: None,
         };
@@ -387,7 +382,7 @@ fn object_ref(target: &Target) -> Value {
 
 /// Fills in the fields of `objectRef` that the path does not contain.
 fn complete_ref(object_ref: &mut Value, body: &Value) {
-    let meta = Meta::of(body);
+    let meta = Meta::new(body);
     for (field, value) in [
         ("namespace", meta.namespace()),
         ("name", meta.name()),

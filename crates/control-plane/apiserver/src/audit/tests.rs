@@ -12,14 +12,18 @@ use serde_json::{Value, json};
 use super::*;
 use crate::testing::{NOW_UNIX_MS, collection};
 
-fn auditor(rules: Value) -> (Auditor, Entries) {
+fn auditor(rules: Value) -> (Auditor, AuditReceiver) {
     let policy = json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules});
-    let policy = Policy::read(policy).unwrap();
-    Auditor::new(policy, ManualClock::at(NOW_UNIX_MS), Resources::default())
+    let policy = Policy::from_json(policy).unwrap();
+    Auditor::new(
+        policy,
+        ManualClock::new(NOW_UNIX_MS),
+        ResourceSet::default(),
+    )
 }
 
-fn received() -> Received {
-    Received {
+fn received() -> ReceivedRequest {
+    ReceivedRequest {
         audit_id: "id".into(),
         uri: "/api/v1/namespaces/a/pods?x=1".into(),
         user: Some(User {
@@ -32,14 +36,14 @@ fn received() -> Received {
     }
 }
 
-fn creates_pod() -> About {
-    About {
+fn creates_pod() -> AuditAttributes {
+    AuditAttributes {
         verb: "create".into(),
         target: Some(collection("pods", "a")),
     }
 }
 
-fn events(entries: &mut Entries) -> Vec<Value> {
+fn events(entries: &mut AuditReceiver) -> Vec<Value> {
     let lines = String::from_utf8(entries.ready_lines()).unwrap();
     let read = |line| serde_json::from_str(line).unwrap();
     lines.lines().map(read).collect()
@@ -51,12 +55,12 @@ fn event_has_user_target_and_status() {
     let trail = auditor.begin(received(), &creates_pod());
     trail.annotate("authorization.k8s.io/decision", || "allow".into());
     trail.annotate("authorization.k8s.io/decision", || "forbid".into());
-    trail.impersonates(&User {
+    trail.set_impersonated_user(&User {
         name: "bob".into(),
         ..User::default()
     });
-    trail.sends(&json!({"metadata": {"name": "p"}, "spec": {"secret": "s3cret"}}));
-    trail.answers(|| Bytes::from_static(b"{\"secret\":\"s3cret\"}"));
+    trail.record_request(&json!({"metadata": {"name": "p"}, "spec": {"secret": "s3cret"}}));
+    trail.record_response(|| Bytes::from_static(b"{\"secret\":\"s3cret\"}"));
     trail.complete(201, None);
     drop(trail);
     let events = events(&mut entries);
@@ -87,8 +91,8 @@ fn level_selects_recorded_bodies() {
             json!([{"level": level, "omitStages": ["RequestReceived"], "omitManagedFields": true}]);
         let (auditor, mut entries) = auditor(rules);
         let trail = auditor.begin(received(), &creates_pod());
-        trail.sends(&json!({"metadata": {"name": "p", "managedFields": [1]}}));
-        trail.answers(|| {
+        trail.record_request(&json!({"metadata": {"name": "p", "managedFields": [1]}}));
+        trail.record_response(|| {
             Bytes::from_static(b"{\"items\":[{\"metadata\":{\"managedFields\":[1]}}]}")
         });
         trail.complete(200, None);
@@ -124,14 +128,14 @@ fn failed_cancelled_and_panicked_requests_are_recorded() {
     trail.complete_with(Err(&forbidden));
     drop(auditor.begin(received(), &creates_pod()));
     let long = auditor.begin(received(), &creates_pod());
-    long.started(200);
+    long.response_started(200);
     drop(long);
     auditor
-        .begin_unknown(Received {
+        .begin_unknown(ReceivedRequest {
             user: None,
             ..received()
         })
-        .refused(
+        .record_unauthenticated(
             creates_pod,
             &Status::new(Reason::Unauthorized, "Unauthorized"),
             "attempted: bearer",
@@ -173,7 +177,7 @@ fn failed_cancelled_and_panicked_requests_are_recorded() {
 fn oversized_object_is_omitted_and_annotated() {
     let (auditor, mut entries) = auditor(json!([{"level": "RequestResponse"}]));
     let trail = auditor.begin(received(), &creates_pod());
-    trail.answers(|| Bytes::from(vec![b' '; AUDIT_OBJECT_BYTES + 1]));
+    trail.record_response(|| Bytes::from(vec![b' '; AUDIT_OBJECT_BYTES + 1]));
     trail.complete(200, None);
     let events = events(&mut entries);
     assert_eq!(events[1].get("responseObject"), None);
@@ -183,13 +187,13 @@ fn oversized_object_is_omitted_and_annotated() {
 #[test]
 fn encrypted_resources_are_never_recorded() {
     let (auditor, mut entries) = auditor(json!([{"level": "RequestResponse"}]));
-    let about = About {
+    let about = AuditAttributes {
         verb: "create".into(),
         target: Some(collection("secrets", "a")),
     };
     let trail = auditor.begin(received(), &about);
-    trail.sends(&json!({"metadata": {"name": "p"}, "data": {"x": "czNjcmV0"}}));
-    trail.answers(|| Bytes::from_static(b"{\"data\":\"czNjcmV0\"}"));
+    trail.record_request(&json!({"metadata": {"name": "p"}, "data": {"x": "czNjcmV0"}}));
+    trail.record_response(|| Bytes::from_static(b"{\"data\":\"czNjcmV0\"}"));
     trail.complete(201, None);
     let events = events(&mut entries);
     assert!(
@@ -227,8 +231,8 @@ fn batch_operations_have_separate_records() {
     let (auditor, mut entries) =
         auditor(json!([{"level": "Metadata", "omitStages": ["RequestReceived"]}]));
     let whole = auditor.begin_unknown(received());
-    let part = whole.part();
-    part.about(creates_pod);
+    let part = whole.for_batch_item();
+    part.set_attributes(creates_pod);
     part.complete(201, None);
     whole.complete(200, None);
     let events = events(&mut entries);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_base::status::Status;
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 
 use crate::authn::service_accounts::{groups, split_username};
 use crate::authz::Attributes;
@@ -84,7 +84,7 @@ impl ApiServer {
     /// Authorizes the impersonation, and returns the impersonated user.
     pub fn impersonate(&self, requestor: &User, requested: Impersonation) -> Result<User, Status> {
         let require = |namespace, group, resource, subresource, name| {
-            let ask = Ask {
+            let ask = RequestAttributes {
                 verb: "impersonate",
                 group,
                 resource,

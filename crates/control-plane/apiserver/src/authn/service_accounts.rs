@@ -26,8 +26,8 @@ pub(crate) fn username(namespace: &str, name: &str) -> String {
 /// The namespace and name of a ServiceAccount, from its user name.
 pub(crate) fn split_username(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix(PREFIX)?.split_once(':')?;
-    let is_valid = kontiki_apimachinery::names::label(namespace, false).is_empty()
-        && kontiki_apimachinery::names::subdomain(name, false).is_empty();
+    let is_valid = kontiki_apimachinery::names::name_is_dns_label(namespace, false).is_empty()
+        && kontiki_apimachinery::names::name_is_dns_subdomain(name, false).is_empty();
     is_valid.then_some((namespace, name))
 }
 

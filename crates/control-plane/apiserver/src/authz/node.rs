@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 
@@ -64,7 +64,7 @@ pub(super) fn decide(snapshot: &Snapshot, node: &str, attributes: &Attributes<'_
         namespace: attributes.namespace,
         ask: attributes.ask,
     };
-    let Ask {
+    let RequestAttributes {
         group,
         resource,
         subresource,
@@ -97,12 +97,12 @@ struct NodeAttributes<'a> {
     snapshot: &'a Snapshot,
     node: &'a str,
     namespace: &'a str,
-    ask: Ask<'a>,
+    ask: RequestAttributes<'a>,
 }
 
 impl NodeAttributes<'_> {
     fn by_static_rule(&self) -> Decision {
-        let Ask {
+        let RequestAttributes {
             verb,
             group,
             resource,
@@ -223,7 +223,7 @@ impl NodeAttributes<'_> {
 
     /// Allows the request if a pod of this node refers to the object.
     fn related(&self) -> Decision {
-        let Ask { resource, name, .. } = self.ask;
+        let RequestAttributes { resource, name, .. } = self.ask;
         if name.is_empty() {
             return no_opinion("No Object name found");
         }
@@ -290,7 +290,7 @@ impl NodeAttributes<'_> {
 
     fn mounts_volume(&self, name: &str) -> bool {
         self.volumes()
-            .any(|volume| Meta::of(&volume).name() == name)
+            .any(|volume| Meta::new(&volume).name() == name)
     }
 
     /// Secrets that the volume driver needs on the node.
@@ -324,7 +324,7 @@ impl PodReferences {
     pub(crate) fn cached(pod: &Object) -> Arc<Self> {
         let find = |pod: &Object| {
             let value = pod.value();
-            let is_mirror = Meta::of(&value).annotation(MIRROR).is_some();
+            let is_mirror = Meta::new(&value).annotation(MIRROR).is_some();
             let mut references = Self::find(&value);
             if is_mirror {
                 references.0.clear();
@@ -381,7 +381,7 @@ impl PodReferences {
         if volume["ephemeral"].is_object() {
             let claim = format!(
                 "{}-{}",
-                Meta::of(pod).name(),
+                Meta::new(pod).name(),
                 volume["name"].as_str().unwrap_or_default()
             );
             self.0.insert(("persistentvolumeclaims", claim));

@@ -70,7 +70,7 @@ impl NodeWrite<'_> {
     /// The name of the object, which creates only have in their body.
     fn name(&self) -> &str {
         match self.operation {
-            Operation::Create(new) if self.target.name.is_empty() => Meta::of(new).name(),
+            Operation::Create(new) if self.target.name.is_empty() => Meta::new(new).name(),
             _ => &self.target.name,
         }
     }
@@ -109,7 +109,7 @@ impl NodeWrite<'_> {
     /// gain access to them.
     fn mirror_pod(&self, pod: &Value) -> Result<(), Status> {
         let node = self.node;
-        if Meta::of(pod).annotation(MIRROR).is_none() {
+        if Meta::new(pod).annotation(MIRROR).is_none() {
             return self.deny(format!(
                 "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
             ));
@@ -147,7 +147,7 @@ impl NodeWrite<'_> {
 
     fn owned_by_node(&self, pod: &Value) -> Result<(), Status> {
         let node = self.node;
-        let owner = match Meta::of(pod).owners() {
+        let owner = match Meta::new(pod).owners() {
             [owner] => owner,
             [] => {
                 return self.deny(format!(
@@ -248,7 +248,7 @@ impl NodeWrite<'_> {
 
     fn new_node(&self, new: &Value) -> Result<(), Status> {
         let node = self.node;
-        if !Meta::of(new).owners().is_empty() {
+        if !Meta::new(new).owners().is_empty() {
             return self.deny(format!(
                 "node {node:?} is not allowed to set ownerReferences"
             ));
@@ -279,7 +279,7 @@ impl NodeWrite<'_> {
         if taints(old) != taints(new) {
             return self.deny(format!("node {node:?} is not allowed to modify taints"));
         }
-        if Meta::of(old).owners() != Meta::of(new).owners() {
+        if Meta::new(old).owners() != Meta::new(new).owners() {
             return self.deny(format!(
                 "node {node:?} is not allowed to modify ownerReferences"
             ));
@@ -371,7 +371,7 @@ fn is_bound_to(pod: &Value, node: &str) -> bool {
 }
 
 fn labels(object: &Value) -> BTreeSet<(&str, &str)> {
-    Meta::of(object).labels().collect()
+    Meta::new(object).labels().collect()
 }
 
 fn forbidden_labels(keys: BTreeSet<&str>) -> Vec<&str> {

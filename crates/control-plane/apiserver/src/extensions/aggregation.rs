@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_kinds::extensions::api_service::{RESOURCE, available};
+use kontiki_kinds::extensions::api_service::{RESOURCE, available_condition};
 use kontiki_state::Snapshot;
 use parking_lot::RwLock;
 use serde::{Deserialize, Deserializer};
@@ -66,7 +66,8 @@ impl<'de> Deserialize<'de> for DecodedApiService {
             version: text(&spec["version"]),
             group_priority: spec["groupPriorityMinimum"].as_i64().unwrap_or_default(),
             version_priority: spec["versionPriority"].as_i64().unwrap_or_default(),
-            is_available: available(&object).is_some_and(|found| found["status"] == "True"),
+            is_available: available_condition(&object)
+                .is_some_and(|found| found["status"] == "True"),
             destination: Destination::from_service_ref(&spec["service"]),
             trust,
         })))
@@ -80,13 +81,12 @@ pub struct Aggregation {
     /// The last fetched resource lists, by APIService name.
     resource_lists: RwLock<BTreeMap<String, Arc<Value>>>,
     /// The last fetched OpenAPI documents, by APIService name.
-    openapi: RwLock<BTreeMap<String, Arc<Description>>>,
+    openapi: RwLock<BTreeMap<String, Arc<OpenApiDocument>>>,
 }
 
 /// The OpenAPI v3 document of a version that another server serves.
 #[derive(Debug)]
-#[deprecated = "Description=>OpenApiDocument later 428910052"]
-pub struct Description {
+pub struct OpenApiDocument {
     pub group: String,
     pub version: String,
     pub json: Bytes,

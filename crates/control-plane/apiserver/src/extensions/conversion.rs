@@ -77,7 +77,7 @@ impl ApiServer {
             .post_json(&peer, review.to_string().into(), TIMEOUT)
             .await
             .map_err(|error| {
-                let url = peer.destination.shown(TIMEOUT);
+                let url = peer.destination.display_url(TIMEOUT);
                 format!("Post {url:?}: {error}")
             })?;
         let mut reply: Value = serde_json::from_slice(&reply).map_err(|error| error.to_string())?;
@@ -138,10 +138,10 @@ fn check(
                 ));
             }
         }
-        let size = Size::of(after);
+        let size = Size::measure(after);
         size.check("the converted object")
             .map_err(|error| error.0)?;
-        if size.depth > NESTING_DEPTH && size.depth > Size::of(before).depth {
+        if size.depth > NESTING_DEPTH && size.depth > Size::measure(before).depth {
             return Err(format!(
                 "invalid converted object at index {idx}: nested deeper than {NESTING_DEPTH}"
             ));

@@ -148,7 +148,7 @@ impl Client {
             if !response.status().is_success() {
                 return Err(Error::Code(response.status().as_u16()));
             }
-            whole(response.into_body(), limits::WEBHOOK_REPLY_BYTES).await
+            read_body(response.into_body(), limits::WEBHOOK_REPLY_BYTES).await
         };
         tokio::time::timeout(timeout, exchange)
             .await
@@ -169,8 +169,7 @@ impl Client {
 }
 
 /// Reads a whole body of at most `limit` bytes.
-#[deprecated = "whole=>read_body later 428910058"]
-pub async fn whole(mut body: Incoming, limit: usize) -> Result<Bytes, Error> {
+pub async fn read_body(mut body: Incoming, limit: usize) -> Result<Bytes, Error> {
     let mut bytes = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Error::Unreachable(error.to_string()))?;

@@ -44,7 +44,7 @@ impl Flow {
     /// The counter of requests that were rejected for `reason`.
     pub(super) fn rejected(&self, reason: &str) -> Arc<Metric> {
         let labels = [&*self.schema.level, &*self.schema.name, reason];
-        FAMILIES.flow_rejected.with(&labels)
+        FAMILIES.flow_rejected.with_labels(&labels)
     }
 }
 
@@ -73,7 +73,7 @@ impl Config {
         let gauges = levels.iter().flat_map(|level| {
             let name = [&*level.config.name];
             let gauge = |family: &Family<Metric>, seats: u32| {
-                let gauge = family.with(&name);
+                let gauge = family.with_labels(&name);
                 gauge.set(u64::from(seats));
                 gauge
             };
@@ -89,7 +89,7 @@ impl Config {
             &FAMILIES.flow_lower,
             &FAMILIES.flow_upper,
         ] {
-            family.forget_unused();
+            family.remove_unused();
         }
         Self {
             flows,
@@ -115,12 +115,15 @@ fn flow(schema: Schema, level: &StoredLevel, level_idx: usize, limit: LimitRespo
         },
         level_idx,
         limit,
-        dispatched: FAMILIES.flow_dispatched.with(&labels),
-        executing: FAMILIES.flow_executing.with(&labels),
-        seats: FAMILIES.flow_seats.with(&labels[..1]),
-        inqueue: FAMILIES.flow_inqueue.with(&labels),
-        waits: ["false", "true"]
-            .map(|execute| FAMILIES.flow_wait.with(&[labels[0], labels[1], execute])),
+        dispatched: FAMILIES.flow_dispatched.with_labels(&labels),
+        executing: FAMILIES.flow_executing.with_labels(&labels),
+        seats: FAMILIES.flow_seats.with_labels(&labels[..1]),
+        inqueue: FAMILIES.flow_inqueue.with_labels(&labels),
+        waits: ["false", "true"].map(|execute| {
+            FAMILIES
+                .flow_wait
+                .with_labels(&[labels[0], labels[1], execute])
+        }),
         schema,
     }
 }

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::*;
 use crate::request::Context;
 use crate::server::{ApiServer, Options};
-use crate::testing::{self, Memory, collection};
+use crate::testing::{self, MemoryStore, collection};
 
 /// A server with `n_seats` and the default flow control configuration.
 async fn server(n_seats: u32) -> ApiServer {
@@ -17,7 +17,7 @@ async fn server(n_seats: u32) -> ApiServer {
         requests_in_flight: n_seats,
         ..Options::default()
     };
-    let server = testing::server_with_options(Memory::default(), options).await;
+    let server = testing::server_with_options(MemoryStore::default(), options).await;
     for (resource, objects) in [
         (PRIORITY_LEVEL_CONFIGURATIONS, priority_levels()),
         (FLOW_SCHEMAS, flow_schemas()),
@@ -50,7 +50,7 @@ async fn take(
 ) -> Result<Option<Seat>, Status> {
     let target = collection(resource, "default");
     server
-        .take_seat(context, verb, "", Some(&target), None)
+        .acquire_seat(context, verb, "", Some(&target), None)
         .await
         .1
 }
@@ -213,7 +213,9 @@ async fn new_flow_schema_applies_immediately() {
             "resourceRules": [{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"]}]}]}});
     let schema = testing::create(&server, FLOW_SCHEMAS, "", schema).await;
     let target = collection("pods", "default");
-    let (classification, seat) = server.take_seat(&ann, "get", "", Some(&target), None).await;
+    let (classification, seat) = server
+        .acquire_seat(&ann, "get", "", Some(&target), None)
+        .await;
     assert!(matches!(seat, Ok(None)));
     assert_eq!(
         *classification.schema_uid,

@@ -81,7 +81,7 @@ impl ApiServer {
                 ..target.clone()
             })
         });
-        let mut items: Vec<_> = page.items.walk().collect();
+        let mut items: Vec<_> = page.items.iter_lazy().collect();
         items.extend(leases.filter(|lease| selection.matches(lease)));
         items.sort_by(|a, b| a.key.cmp(&b.key));
         page.items = items.into();

@@ -20,7 +20,7 @@ use kontiki_state::{Object, Snapshot};
 use serde_json::{Value, json};
 
 use crate::errors::not_found;
-use crate::extensions::outbound::whole;
+use crate::extensions::outbound::read_body;
 use crate::nodes::tunnel::{NodeRequest, TunnelIo};
 use crate::request::selection::Selection;
 use crate::request::{ListOptions, Page, Target};
@@ -121,7 +121,7 @@ impl ApiServer {
             .map_err(|error| failed(&error))?;
         let response = sender.send_request(request).await;
         let response = response.map_err(|error| failed(&error))?;
-        let body = whole(response.into_body(), SUMMARY_BYTES).await;
+        let body = read_body(response.into_body(), SUMMARY_BYTES).await;
         let body = body.map_err(|error| failed(&error))?;
         serde_json::from_slice(&body).map_err(|error| failed(&error))
     }
@@ -135,7 +135,7 @@ struct Subject {
 
 impl Subject {
     fn new(object: &Value) -> Self {
-        let meta = Meta::of(object);
+        let meta = Meta::new(object);
         let mut metadata = json!({"name": meta.name()});
         if !meta.namespace().is_empty() {
             metadata["namespace"] = meta.namespace().into();

@@ -81,10 +81,17 @@ impl Costs {
     /// Rejects an operation that would exceed a limit. Invalid paths pass, because applying the operation reports them.
     fn charge(&mut self, document: &Value, op: &PatchOperation) -> Result<(), Status> {
         let path = op.path().as_str();
-        let size_at = |from: &str| document.pointer(from).map(Size::of).unwrap_or_default();
+        let size_at = |from: &str| {
+            document
+                .pointer(from)
+                .map(Size::measure)
+                .unwrap_or_default()
+        };
         match op {
-            PatchOperation::Add(add) => check_depth(path, Size::of(&add.value))?,
-            PatchOperation::Replace(replace) => return check_depth(path, Size::of(&replace.value)),
+            PatchOperation::Add(add) => check_depth(path, Size::measure(&add.value))?,
+            PatchOperation::Replace(replace) => {
+                return check_depth(path, Size::measure(&replace.value));
+            }
             PatchOperation::Copy(copy) => {
                 let size = size_at(copy.from.as_str());
                 self.copied.charge(size)?;
@@ -225,7 +232,7 @@ mod tests {
                 let mut document = json!({"x": nested(half), "y": nested(depth)});
                 let result = apply(&mut document, &json!([op]));
                 assert_eq!(result.is_ok(), fits, "{} at depth {depth}", op["op"]);
-                assert!(Size::of(&document).depth <= limits::NESTING_DEPTH);
+                assert!(Size::measure(&document).depth <= limits::NESTING_DEPTH);
             }
         }
     }

@@ -214,7 +214,7 @@ fn merge_items(
             .get(&key)
             .and_then(|position| items.get_mut(*position));
         if !named.insert(key.clone()) {
-            repeats.charge(current.as_deref().map(Size::of).unwrap_or_default())?;
+            repeats.charge(current.as_deref().map(Size::measure).unwrap_or_default())?;
         }
         match (current, item) {
             (Some(Value::Object(current)), Value::Object(patch)) => {
@@ -292,7 +292,7 @@ mod tests {
     fn patched(original: &Value, patch: &Value) -> Result<Value, Status> {
         let kind = built_in::by_resource("pods").unwrap();
         let mut document = original.clone();
-        apply(Shape::of(kind.schema()), &mut document, patch)?;
+        apply(Shape::new(kind.schema()), &mut document, patch)?;
         Ok(document)
     }
 

@@ -58,7 +58,7 @@ fn dedup_owners(object: &mut Value) -> Option<String> {
 
 /// Drops unknown fields and nulls. Returns the errors that a strict decoder would report.
 pub(crate) fn strict_errors(kind: &Kind, object: &mut Value) -> Result<Vec<String>, String> {
-    let unknown = kind.check(object)?;
+    let unknown = kind.prune(object)?;
     if object["metadata"].is_null() {
         object["metadata"] = json!({});
     }
@@ -71,7 +71,7 @@ pub(crate) fn strict_errors(kind: &Kind, object: &mut Value) -> Result<Vec<Strin
 /// Prunes and defaults a custom object again after admission has changed it.
 pub(crate) fn recheck(kind: &Kind, object: &mut Value) -> Result<(), Status> {
     if kind.definition().is_some() {
-        kind.check(object)
+        kind.prune(object)
             .map_err(|error| cannot_be_handled(kind, &error))?;
         kind.from_stored(object);
     }

@@ -27,7 +27,7 @@ use crate::errors::{
     MODIFIED, already_exists, conflict, first_failure, namespace_not_found, namespace_terminating,
 };
 use crate::request::body::Body;
-use crate::request::{Context, DeleteOptions, Target, WriteOptions, Written};
+use crate::request::{Context, DeleteOptions, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 
 /// One write of a batch.
@@ -57,7 +57,7 @@ pub enum Operation {
 #[derive(Debug, Clone)]
 pub enum Outcome {
     /// All operations were committed.
-    Done(Written),
+    Done(WriteResponse),
     /// This operation failed, so nothing was written.
     Failed(Status),
     /// Another operation failed.
@@ -82,14 +82,17 @@ impl ApiServer {
         operations: Vec<Operation>,
     ) -> Result<Vec<Outcome>, Status> {
         let dry_run = check(&operations)?;
-        let contexts: Vec<Context> = operations.iter().map(|_| context.part()).collect();
+        let contexts: Vec<Context> = operations
+            .iter()
+            .map(|_| context.for_batch_item())
+            .collect();
         let outcomes = self
             .commit_with_retries(context, &contexts, &operations, dry_run)
             .await?;
         for (context, outcome) in contexts.iter().zip(&outcomes) {
             context.audit.complete_with(match outcome {
                 Outcome::Done(written) => {
-                    context.audit.answers(|| written.object.json());
+                    context.audit.record_response(|| written.object.json());
                     Ok(200)
                 }
                 Outcome::Failed(status) => Err(status),
@@ -170,13 +173,13 @@ impl ApiServer {
         }
         let (ops, origins) = merge_ops(&staged);
         let proposal = Proposal::transaction(ops);
-        if let Err(error) = proposal.admissible() {
+        if let Err(error) = proposal.check_limits() {
             let message = format!("operations: {error}");
             return Err(Status::new(Reason::RequestEntityTooLarge, message));
         }
         let ops = proposal.ops;
         let results = if dry_run {
-            let refusal = self.store().snapshot().refusal(&ops);
+            let refusal = self.store().snapshot().first_failure(&ops);
             refusal.map_or_else(Vec::new, |(idx, result)| {
                 let mut results = vec![OpResult::Aborted; ops.len()];
                 results[idx] = result;
@@ -339,7 +342,7 @@ impl Operation {
 
     fn generates_name(&self) -> bool {
         matches!(self, Self::Create { target, body, .. }
-            if target.subresource.is_none() && Meta::of(&body.value).name().is_empty())
+            if target.subresource.is_none() && Meta::new(&body.value).name().is_empty())
     }
 
     /// The key of the written object, if its name is known.
@@ -347,7 +350,7 @@ impl Operation {
         let target = self.target();
         let name = match self {
             Self::Create { body, .. } if target.subresource.is_none() => {
-                Meta::of(&body.value).name()
+                Meta::new(&body.value).name()
             }
             _ => &target.name,
         };

@@ -43,10 +43,10 @@ impl ApiServer {
 
     /// The status of all components, sorted by name.
     async fn component_statuses(&self, target: &Target) -> Vec<Arc<Object>> {
-        let mut components = self.options().components.look().await;
+        let mut components = self.options().components.check_health().await;
         components.sort_by(|a, b| a.name.cmp(&b.name));
         let render = |Component { name, health }: &Component| {
-            computed(&target.kind, component_status::of(name, health))
+            computed(&target.kind, component_status::from_health(name, health))
         };
         components.iter().map(render).collect()
     }

@@ -67,8 +67,7 @@ impl RemoteOptions {
 
 /// A request to an agent, and the agent's node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "OnNode=>NodeStreamRequest later 428910036"]
-pub struct OnNode {
+pub struct NodeStreamRequest {
     pub node: String,
     pub request: NodeRequest,
 }
@@ -81,7 +80,7 @@ impl ApiServer {
         target: &Target,
         verb: &str,
         options: RemoteOptions,
-    ) -> Result<OnNode, Status> {
+    ) -> Result<NodeStreamRequest, Status> {
         self.authorize_connection(context, target, verb).await?;
         let is_exec = target.subresource == Some(kontiki_scheme::kind::Subresource::Exec);
         let mut admitted = options.to_object(is_exec);
@@ -99,7 +98,7 @@ impl ApiServer {
             stderr: options.stderr,
             tty: options.tty,
         };
-        Ok(OnNode {
+        Ok(NodeStreamRequest {
             node,
             request: NodeRequest::RemoteCommand(command),
         })
@@ -113,7 +112,7 @@ impl ApiServer {
         target: &Target,
         verb: &str,
         ports: &[u16],
-    ) -> Result<OnNode, Status> {
+    ) -> Result<NodeStreamRequest, Status> {
         self.authorize_connection(context, target, verb).await?;
         let mut options =
             json!({"apiVersion": "v1", "kind": "PodPortForwardOptions", "ports": ports});
@@ -124,12 +123,16 @@ impl ApiServer {
             pod_uid: pod.header.uid.to_string(),
             port: 0,
         });
-        Ok(OnNode { node, request })
+        Ok(NodeStreamRequest { node, request })
     }
 
     /// Opens the stream. The caller must have authorized `user`.
-    pub async fn connect_node(&self, user: &str, on_node: OnNode) -> Result<Tunnel, Status> {
-        let OnNode { node, request } = on_node;
+    pub async fn connect_node(
+        &self,
+        user: &str,
+        on_node: NodeStreamRequest,
+    ) -> Result<Tunnel, Status> {
+        let NodeStreamRequest { node, request } = on_node;
         let tunnel = &self.options().node_tunnel;
         tunnel.open(&node, Some(limit_key(user)), request).await
     }

@@ -16,7 +16,7 @@ use crate::errors::{
 };
 use crate::request::body::Body;
 use crate::request::decode::{decode, match_namespace, recheck};
-use crate::request::{Answer, Context, Target, WriteOptions, Written};
+use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::write::{definition_check, field_manager, namespace_check, op_error};
 
@@ -28,7 +28,7 @@ const _: () = assert!(MAX_NAME_ATTEMPTS < MAX_CONFLICT_RETRIES);
 
 /// The result of one attempt to store a new object.
 enum Attempt {
-    Created(Answer),
+    Created(ResponseObject),
     /// An object of this name exists.
     NameTaken(Status),
     /// Another request has taken the address, or changed the quota's usage. The next attempt sees that.
@@ -43,9 +43,9 @@ impl ApiServer {
         target: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         self.authorize(context, "create", target).await?;
-        context.audit.sends(&body.value);
+        context.audit.record_request(&body.value);
         match target.subresource {
             None => {}
             Some(Subresource::Binding) => return self.bind(context, target, body, options).await,
@@ -81,7 +81,7 @@ impl ApiServer {
             .create_object(context, target, object, options, &mut warnings)
             .await
             .map_err(|refused| refused.with_warnings(&unknown))?;
-        Ok(Written::created(
+        Ok(WriteResponse::created(
             self.convert_response(&target.kind, answer).await?,
             warnings,
         ))
@@ -95,12 +95,12 @@ impl ApiServer {
         mut object: Value,
         options: &WriteOptions,
         warnings: &mut Vec<String>,
-    ) -> Result<Answer, Status> {
-        if target.kind.review().is_some() || target.kind.is_observed() {
+    ) -> Result<ResponseObject, Status> {
+        if target.kind.review().is_some() || target.kind.is_virtual() {
             return Err(not_supported(&target.kind, "create"));
         }
         // Upstream checks this in its store, which a dry run never reaches.
-        if !options.dry_run && !Meta::of(&object).resource_version().is_empty() {
+        if !options.dry_run && !Meta::new(&object).resource_version().is_empty() {
             let message = "resourceVersion should not be set on objects to be created";
             return Err(Status::internal(message));
         }
@@ -132,10 +132,10 @@ impl ApiServer {
         request: &Request<'_>,
         mut object: Value,
         warnings: &mut Vec<String>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<ResponseObject, Status> {
         let (context, target) = (request.context, request.target);
-        let base = Meta::of(&object).generate_name().to_owned();
-        let generates = Meta::of(&object).name().is_empty() && !base.is_empty();
+        let base = Meta::new(&object).generate_name().to_owned();
+        let generates = Meta::new(&object).name().is_empty() && !base.is_empty();
         let may_choose_again = generates || is_service(&target.kind);
         let (mut n_taken, n_warnings) = (0, warnings.len());
         for _ in 0..MAX_CONFLICT_RETRIES {
@@ -198,7 +198,7 @@ impl ApiServer {
         if request.dry_run {
             return match self.find(&named) {
                 Some(_) => Err(already_exists(&target.kind, &named.name)),
-                None => Ok(Attempt::Created(Answer::Rendered(
+                None => Ok(Attempt::Created(ResponseObject::Rendered(
                     encoded.into_value(None)?,
                 ))),
             };
@@ -210,7 +210,7 @@ impl ApiServer {
         match self.commit(request.context, &named, ops).await? {
             done @ OpResult::Done { .. } => {
                 let object = encoded.into_object(&done, None);
-                Ok(Attempt::Created(Answer::Object(object)))
+                Ok(Attempt::Created(ResponseObject::Object(object)))
             }
             OpResult::Aborted => Ok(Attempt::Conflicted),
             refused => {
@@ -226,7 +226,7 @@ impl ApiServer {
     /// The error for a create that the store rejected.
     fn create_error(&self, target: &Target, result: &OpResult) -> Status {
         let mut status = op_error(&target.kind, &target.name, result);
-        let is_taken = status.is_own(Reason::AlreadyExists);
+        let is_taken = status.has_local_reason(Reason::AlreadyExists);
         let existing = self.find(target).filter(|_| is_taken);
         if existing.is_some_and(|existing| existing.header.deleting) {
             status.message.insert_str(0, "object is being deleted: ");

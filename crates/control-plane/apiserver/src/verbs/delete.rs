@@ -19,7 +19,7 @@ use crate::authz::content::Operation;
 use crate::authz::node::node_of;
 use crate::errors::{MODIFIED, conflict, not_found};
 use crate::request::{
-    Answer, Context, DeleteOptions, ListOptions, Page, Propagation, Target, Written,
+    Context, DeleteOptions, ListOptions, Page, Propagation, ResponseObject, Target, WriteResponse,
 };
 use crate::server::ApiServer;
 use crate::verbs::write::{op_error, write_response};
@@ -38,14 +38,14 @@ impl ApiServer {
         context: &Context,
         target: &Target,
         options: &DeleteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         self.authorize(context, "delete", target).await?;
         if node_of(&context.user).is_some() {
             let object = self.find_or_catch_up(context, target).await?;
             self.authorize_content(context, target, Operation::Delete(&object.value()))?;
         }
         let written = self.delete_unchecked(context, target, options).await?;
-        Ok(Written {
+        Ok(WriteResponse {
             object: self.convert_response(&target.kind, written.object).await?,
             ..written
         })
@@ -86,7 +86,7 @@ impl ApiServer {
         context: &Context,
         target: &Target,
         options: &DeleteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         self.delete_if(context, target, options, None).await
     }
 
@@ -98,7 +98,7 @@ impl ApiServer {
         target: &Target,
         options: &DeleteOptions,
         precheck: Option<Precheck<'_>>,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         if let Some(revision) = &options.resource_version {
             self.catch_up(revision).await;
         }
@@ -121,7 +121,9 @@ impl ApiServer {
                 Some(precheck) => effects.ops = precheck(&mut base)?,
                 None => request.validate(None, &mut effects).await?,
             }
-            let foreground = Meta::of(&base).finalizers().contains(&meta::FOREGROUND);
+            let foreground = Meta::new(&base)
+                .finalizers()
+                .contains(&meta::FOREGROUND_FINALIZER);
             let default =
                 (target.kind.orphans_dependents() && !foreground).then_some(Propagation::Orphan);
             let marked = self.registry().mark_deleted(
@@ -139,7 +141,7 @@ impl ApiServer {
                 Deletion::Mark(value) if options.dry_run => {
                     let encoded = self.encode(&target.kind, value).await?;
                     Some(pending(
-                        Answer::Rendered(encoded.into_value(Some(object.revision))?),
+                        ResponseObject::Rendered(encoded.into_value(Some(object.revision))?),
                         options,
                     ))
                 }
@@ -148,12 +150,12 @@ impl ApiServer {
                     self.mark(context, target, options, &object, value, ops)
                         .await?
                 }
-                Deletion::Unchanged => Some(pending(Answer::Object(object), options)),
+                Deletion::Unchanged => Some(pending(ResponseObject::Object(object), options)),
             };
             if let Some(written) = outcome {
                 let mut warnings = effects.warnings;
                 warnings.extend(default_warning(target, options));
-                return Ok(Written {
+                return Ok(WriteResponse {
                     warnings,
                     ..written
                 });
@@ -171,14 +173,14 @@ impl ApiServer {
         object: &Object,
         value: Validated,
         extra: Vec<Op>,
-    ) -> Result<Option<Written>, Status> {
+    ) -> Result<Option<WriteResponse>, Status> {
         let encoded = self.encode(&target.kind, value).await?;
         let mut ops = encoded.update(object.revision);
         ops.extend(extra);
         match self.commit(context, target, ops).await? {
             done @ OpResult::Done { .. } => {
                 let stored = encoded.into_object(&done, Some(object.created));
-                Ok(Some(pending(Answer::Object(stored), options)))
+                Ok(Some(pending(ResponseObject::Object(stored), options)))
             }
             OpResult::Conflict { .. } | OpResult::Aborted => Ok(None),
             refused => Err(op_error(&target.kind, &target.name, &refused)),
@@ -192,7 +194,7 @@ impl ApiServer {
         options: &DeleteOptions,
         object: &Object,
         extra: Vec<Op>,
-    ) -> Result<Option<Written>, Status> {
+    ) -> Result<Option<WriteResponse>, Status> {
         let old = self.working_copy(&target.kind, object).await?;
         if options.dry_run {
             return Ok(Some(write_response(deleted(target, old), Vec::new())));
@@ -209,8 +211,8 @@ impl ApiServer {
 }
 
 /// The response for a deletion that is not complete yet. Upstream only returns 202 if `orphanDependents` is false.
-fn pending(object: Answer, options: &DeleteOptions) -> Written {
-    Written {
+fn pending(object: ResponseObject, options: &DeleteOptions) -> WriteResponse {
+    WriteResponse {
         object,
         created: false,
         accepted: options.orphan_dependents == Some(false),
@@ -225,19 +227,19 @@ fn default_warning(target: &Target, options: &DeleteOptions) -> Option<String> {
     warning.map(str::to_owned)
 }
 
-fn deleted(target: &Target, old: Value) -> Answer {
+fn deleted(target: &Target, old: Value) -> ResponseObject {
     if target.kind.returns_deleted() {
-        return Answer::Rendered(old);
+        return ResponseObject::Rendered(old);
     }
     let mut details = json!({
         "name": target.name,
         "kind": target.kind.plural(),
-        "uid": Meta::of(&old).uid(),
+        "uid": Meta::new(&old).uid(),
     });
     if !target.kind.group().is_empty() {
         details["group"] = json!(target.kind.group());
     }
-    Answer::Rendered(success(Some(details)))
+    ResponseObject::Rendered(success(Some(details)))
 }
 
 /// `Status` of success.

@@ -8,7 +8,7 @@ use kontiki_state::Object;
 
 use crate::errors::not_found;
 use crate::request::consistency::ReadConsistency;
-use crate::request::{Answer, Context, GetOptions, Target};
+use crate::request::{Context, GetOptions, ResponseObject, Target};
 use crate::server::ApiServer;
 
 impl ApiServer {
@@ -18,10 +18,10 @@ impl ApiServer {
         context: &Context,
         target: &Target,
         options: &GetOptions,
-    ) -> Result<Answer, Status> {
+    ) -> Result<ResponseObject, Status> {
         self.authorize(context, "get", target).await?;
-        if target.kind.is_observed() {
-            return Ok(Answer::Object(self.get_computed(target).await?));
+        if target.kind.is_virtual() {
+            return Ok(ResponseObject::Object(self.get_computed(target).await?));
         }
         match ReadConsistency::parse(options.resource_version.as_deref())? {
             ReadConsistency::Linearizable => self.read_barrier(context).await?,
@@ -31,12 +31,12 @@ impl ApiServer {
         let object = self.find(target).or_else(|| self.node_lease(target));
         let object = object.ok_or_else(|| not_found(target))?;
         match target.subresource {
-            Some(Subresource::Scale) => Ok(Answer::Rendered(
+            Some(Subresource::Scale) => Ok(ResponseObject::Rendered(
                 self.scale_of(&target.kind, &object).await?,
             )),
             _ => {
                 let object = self.to_version(&target.kind, object).await?;
-                Ok(Answer::Object(self.with_heartbeat(object)))
+                Ok(ResponseObject::Object(self.with_heartbeat(object)))
             }
         }
     }

@@ -43,7 +43,7 @@ impl ApiServer {
     ) -> Result<Page, Status> {
         self.authorize_selection(context, "list", target, options.field_selector.as_deref())
             .await?;
-        if target.kind.is_observed() {
+        if target.kind.is_virtual() {
             return self.list_computed(target, options).await;
         }
         let page = self.list_unchecked(context, target, options).await?;

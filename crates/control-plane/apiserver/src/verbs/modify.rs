@@ -9,13 +9,13 @@ use std::time::Duration;
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::limits;
 use kontiki_base::status::Status;
-use kontiki_scheme::deletion::is_finished;
-use kontiki_scheme::managed_fields::{Writer, equal_but_times};
+use kontiki_scheme::deletion::is_finalized;
+use kontiki_scheme::managed_fields::{FieldManager, equal_ignoring_timestamps};
 use kontiki_state::{Object, OpResult};
 use serde_json::Value;
 
 use crate::errors::{MODIFIED, conflict, not_found};
-use crate::request::{Answer, Context, Target, WriteOptions, consistency};
+use crate::request::{Context, ResponseObject, Target, WriteOptions, consistency};
 use crate::server::ApiServer;
 use crate::verbs::update::Admitted;
 use crate::verbs::write::op_error;
@@ -29,7 +29,7 @@ pub(crate) struct Change<'w> {
     /// The new object, in the target's version.
     pub(crate) value: Value,
     /// Updates the managed fields; `None` if they are up to date already.
-    pub(crate) writer: Option<Writer<'w>>,
+    pub(crate) writer: Option<FieldManager<'w>>,
     /// The client has named a revision, so a conflict is returned to it instead of retrying.
     pub(crate) has_revision: bool,
     /// The server's own write, which is validated but bypasses admission.
@@ -52,7 +52,7 @@ impl Change<'_> {
 
 /// A change that was stored.
 pub(crate) struct Modified {
-    pub(crate) response: Answer,
+    pub(crate) response: ResponseObject,
     pub(crate) warnings: Vec<String>,
 }
 
@@ -136,13 +136,13 @@ impl ApiServer {
         metadata_mut(&mut validated.object)
             .insert("resourceVersion".into(), revision.to_string().into());
         let is_current = versions::is_current(&target.kind, object);
-        if is_current && equal_but_times(&validated.object, old) && extra.is_empty() {
-            return Ok(Ok(modified(Answer::Object(Arc::clone(object)))));
+        if is_current && equal_ignoring_timestamps(&validated.object, old) && extra.is_empty() {
+            return Ok(Ok(modified(ResponseObject::Object(Arc::clone(object)))));
         }
-        let is_gone = is_finished(&validated.object);
+        let is_gone = is_finalized(&validated.object);
         let encoded = self.encode(&target.kind, validated).await?;
         if options.dry_run {
-            return Ok(Ok(modified(Answer::Rendered(
+            return Ok(Ok(modified(ResponseObject::Rendered(
                 encoded.into_value(Some(revision))?,
             ))));
         }
@@ -153,12 +153,12 @@ impl ApiServer {
         };
         ops.extend(extra);
         Ok(match self.commit(context, target, ops).await? {
-            OpResult::Done { revision, .. } if is_gone => Ok(modified(Answer::Rendered(
+            OpResult::Done { revision, .. } if is_gone => Ok(modified(ResponseObject::Rendered(
                 encoded.into_value(Some(revision))?,
             ))),
             done @ OpResult::Done { .. } => {
                 let stored = encoded.into_object(&done, Some(object.created));
-                Ok(modified(Answer::Object(stored)))
+                Ok(modified(ResponseObject::Object(stored)))
             }
             refused => Err(refused),
         })

@@ -4,14 +4,14 @@ use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::{Cause, Details, Reason, Status};
 use kontiki_scheme::kind::Subresource;
-use kontiki_scheme::managed_fields::{Shape, repeated};
+use kontiki_scheme::managed_fields::{Shape, duplicate_keys};
 use serde_json::Value;
 
 use crate::extensions::conversion::ownership::Conversions;
 use crate::patch::{json, merge, strategic};
 use crate::request::body::Body;
 use crate::request::decode::{check_type, match_name, match_namespace, report, strict_errors};
-use crate::request::{Answer, Context, PatchType, Target, WriteOptions, Written};
+use crate::request::{Context, PatchType, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
 use crate::verbs::update::deduplicated;
@@ -31,9 +31,9 @@ impl ApiServer {
         patch: PatchType,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         self.authorize(context, "patch", target).await?;
-        context.audit.sends(&body.value);
+        context.audit.record_request(&body.value);
         if patch == PatchType::Strategic && target.kind.definition().is_some() {
             return Err(Status::new(Reason::UnsupportedMediaType, NOT_STRATEGIC));
         }
@@ -130,7 +130,7 @@ impl ApiServer {
         force: bool,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         let mut warnings = Vec::new();
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         let config = self.decode_config(target, body, options, &mut warnings)?;
@@ -144,10 +144,10 @@ impl ApiServer {
                     .create_by_apply(context, target, &config, &manager, options, &mut warnings)
                     .await
                 {
-                    Err(status) if status.is_own(Reason::AlreadyExists) => continue,
+                    Err(status) if status.has_local_reason(Reason::AlreadyExists) => continue,
                     created => {
                         let object = self.convert_response(&target.kind, created?).await?;
-                        return Ok(Written::created(object, warnings));
+                        return Ok(WriteResponse::created(object, warnings));
                     }
                 }
             }
@@ -185,9 +185,9 @@ impl ApiServer {
         manager: &str,
         options: &WriteOptions,
         warnings: &mut Vec<String>,
-    ) -> Result<Answer, Status> {
+    ) -> Result<ResponseObject, Status> {
         self.authorize(context, "create", target).await?;
-        let uid = Meta::of(config).uid();
+        let uid = Meta::new(config).uid();
         if !uid.is_empty() {
             let message = format!(
                 "uid mismatch: the provided object specified uid {uid}, and no existing object was found"
@@ -243,13 +243,13 @@ impl ApiServer {
             ))
         };
         let unknown = kind
-            .check_applied(&mut config)
+            .prune_applied(&mut config)
             .map_err(|error| broken(&error))?;
         let unknown = unknown.iter();
         let mut wrong: Vec<String> = unknown
             .map(|path| format!(".{path}: field not declared in schema"))
             .collect();
-        wrong.extend(repeated(Shape::of(kind.schema()), &config));
+        wrong.extend(duplicate_keys(Shape::new(kind.schema()), &config));
         match wrong.as_slice() {
             [] => {}
             [line] => return Err(broken(line)),
@@ -276,7 +276,7 @@ fn apply_patch(
         PatchType::Json => json::apply(document, body),
         PatchType::Merge => merge::apply(document, body),
         PatchType::Strategic => preserving_type(document, |document| {
-            strategic::apply(Shape::of(target.kind.schema()), document, body)
+            strategic::apply(Shape::new(target.kind.schema()), document, body)
         }),
         PatchType::Apply { .. } => Err(Status::internal(
             "server-side apply cannot be used as a plain patch",

@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use kontiki_base::limits::OUTBOUND_CONNECT_TIMEOUT;
 use kontiki_base::status::{Reason, Status};
-use kontiki_base::tls::to_anyone;
+use kontiki_base::tls::insecure_client_config;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio_rustls::TlsConnector;
 
-use super::connect::{OnNode, node_of};
+use super::connect::{NodeStreamRequest, node_of};
 use crate::extensions::outbound::{Address, Io, endpoints, is_forbidden};
 use crate::nodes::tunnel::{NodeRequest, PodPort, TunnelIo};
 use crate::request::{Context, Target};
@@ -24,20 +24,17 @@ const KUBELET_PORT: u16 = 10250;
 
 /// The destination of a proxied request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "ProxyTo=>ProxyTarget later 428910037"]
-pub struct ProxyTo {
-    #[deprecated = "way=>route later 428910039"]
-    pub way: ProxyWay,
+pub struct ProxyTarget {
+    pub route: ProxyRoute,
     /// Whether to use TLS. As upstream, the certificate is not verified.
     pub is_tls: bool,
 }
 
 /// How to reach the destination of a proxied request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[deprecated = "ProxyWay=>ProxyRoute later 428910038"]
-pub enum ProxyWay {
+pub enum ProxyRoute {
     /// Through an agent.
-    Node(OnNode),
+    Node(NodeStreamRequest),
     /// By the replica's own routes.
     Direct(SocketAddr),
 }
@@ -75,14 +72,13 @@ fn unavailable(message: String) -> Status {
 
 impl ApiServer {
     /// Authorizes a proxy request and resolves its destination. `verb` is that of the request's method.
-    #[deprecated = "proxy_to=>resolve_proxy later 428910040"]
-    pub async fn proxy_to(
+    pub async fn resolve_proxy(
         &self,
         context: &Context,
         target: &Target,
         verb: &str,
         path: &str,
-    ) -> Result<ProxyTo, Status> {
+    ) -> Result<ProxyTarget, Status> {
         self.authorize(context, verb, target).await?;
         let kind = target.kind.plural();
         let mut options = json!({
@@ -109,11 +105,11 @@ impl ApiServer {
                     port,
                 });
                 let node = node_of(&found)?;
-                ProxyWay::Node(OnNode { node, request })
+                ProxyRoute::Node(NodeStreamRequest { node, request })
             }
             "services" => self.endpoint(&object, &found.value(), &named)?,
             _ => match named.port {
-                "" => ProxyWay::Node(OnNode {
+                "" => ProxyRoute::Node(NodeStreamRequest {
                     node: object.name,
                     request: NodeRequest::Http,
                 }),
@@ -124,9 +120,9 @@ impl ApiServer {
             },
         };
         // The tunnel to an agent is already encrypted.
-        let is_agent = matches!(&way, ProxyWay::Node(to) if to.request == NodeRequest::Http);
-        Ok(ProxyTo {
-            way,
+        let is_agent = matches!(&way, ProxyRoute::Node(to) if to.request == NodeRequest::Http);
+        Ok(ProxyTarget {
+            route: way,
             is_tls: named.is_tls && !is_agent,
         })
     }
@@ -137,7 +133,7 @@ impl ApiServer {
         target: &Target,
         service: &Value,
         named: &ProxyName<'_>,
-    ) -> Result<ProxyWay, Status> {
+    ) -> Result<ProxyRoute, Status> {
         let name = &target.name;
         let port_name = match number(named.port) {
             None => named.port.to_owned(),
@@ -173,28 +169,28 @@ impl ApiServer {
         } = ready.swap_remove(chosen);
         check(ip)?;
         Ok(match (node, pod_uid) {
-            (Some(node), Some(pod_uid)) => ProxyWay::Node(OnNode {
+            (Some(node), Some(pod_uid)) => ProxyRoute::Node(NodeStreamRequest {
                 node: node.to_string(),
                 request: NodeRequest::DialPod(PodPort {
                     pod_uid: pod_uid.to_string(),
                     port,
                 }),
             }),
-            _ => ProxyWay::Direct(SocketAddr::new(ip, port)),
+            _ => ProxyRoute::Direct(SocketAddr::new(ip, port)),
         })
     }
 
     /// Connects to the destination. The caller must have authorized `user`.
-    pub async fn dial_proxy(&self, user: &str, to: &ProxyTo) -> Result<Box<dyn Io>, Status> {
+    pub async fn dial_proxy(&self, user: &str, to: &ProxyTarget) -> Result<Box<dyn Io>, Status> {
         let failed = |error: String| unavailable(format!("error trying to reach service: {error}"));
-        let stream: Box<dyn Io> = match &to.way {
-            ProxyWay::Node(on_node) => {
+        let stream: Box<dyn Io> = match &to.route {
+            ProxyRoute::Node(on_node) => {
                 let opened = self.connect_node(user, on_node.clone()).await;
                 Box::new(TunnelIo::from(
                     opened.map_err(|status| failed(status.message))?,
                 ))
             }
-            ProxyWay::Direct(address) => {
+            ProxyRoute::Direct(address) => {
                 let address = Address {
                     ip: address.ip(),
                     port: address.port(),
@@ -213,7 +209,7 @@ impl ApiServer {
         if !to.is_tls {
             return Ok(stream);
         }
-        let config = to_anyone().map_err(|error| failed(format!("tls: {error}")))?;
+        let config = insecure_client_config().map_err(|error| failed(format!("tls: {error}")))?;
         // The certificate is not verified, so any name will do.
         let name = ServerName::IpAddress(IpAddr::from([0, 0, 0, 0]).into());
         let opening = TlsConnector::from(Arc::new(config)).connect(name, stream);
@@ -255,9 +251,9 @@ fn check(address: IpAddr) -> Result<(), Status> {
 }
 
 /// The route to a port of a node. The kubelet's port leads to the agent, and others are dialed directly.
-fn node_port(name: &str, node: &Value, port: u16) -> Result<ProxyWay, Status> {
+fn node_port(name: &str, node: &Value, port: u16) -> Result<ProxyRoute, Status> {
     if port == KUBELET_PORT {
-        return Ok(ProxyWay::Node(OnNode {
+        return Ok(ProxyRoute::Node(NodeStreamRequest {
             node: name.to_owned(),
             request: NodeRequest::Http,
         }));
@@ -271,7 +267,7 @@ fn node_port(name: &str, node: &Value, port: u16) -> Result<ProxyWay, Status> {
         return Err(unavailable(message));
     };
     check(internal)?;
-    Ok(ProxyWay::Direct(SocketAddr::new(internal, port)))
+    Ok(ProxyRoute::Direct(SocketAddr::new(internal, port)))
 }
 
 #[cfg(test)]
@@ -311,10 +307,10 @@ mod tests {
         assert!(node_port("n", &node("169.254.169.254"), 80).is_err());
         assert!(node_port("n", &json!({}), 80).is_err());
         let way = node_port("n", &node("10.0.0.7"), 9100).unwrap();
-        assert_eq!(way, ProxyWay::Direct("10.0.0.7:9100".parse().unwrap()));
+        assert_eq!(way, ProxyRoute::Direct("10.0.0.7:9100".parse().unwrap()));
         assert!(matches!(
             node_port("n", &node("10.0.0.7"), 10250),
-            Ok(ProxyWay::Node(_))
+            Ok(ProxyRoute::Node(_))
         ));
         assert!(check_pod(&json!({"status": {"podIP": "127.0.0.1"}})).is_err());
         assert!(check_pod(&json!({"status": {}})).is_err());

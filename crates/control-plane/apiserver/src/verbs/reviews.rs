@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::errors::not_supported;
 use crate::request::body::Body;
 use crate::request::decode::{decode, match_namespace};
-use crate::request::{Answer, Context, Target, User, WriteOptions, Written};
+use crate::request::{Context, ResponseObject, Target, User, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 
 impl ApiServer {
@@ -22,23 +22,26 @@ impl ApiServer {
         review: Review,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         let mut warnings = Vec::new();
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
         let status = match review {
             Review::Token => self.token_review(&object).await?,
-            Review::Myself => json!({"userInfo": user_info(&context.user)}),
-            Review::Access => self.access_review(target, &object)?,
-            Review::LocalAccess => self.local_access_review(target, &object)?,
-            Review::SelfAccess => self.self_access_review(context, target, &object)?,
-            Review::SelfRules => self.self_rules_review(context, &object)?,
+            Review::SelfSubject => json!({"userInfo": user_info(&context.user)}),
+            Review::SubjectAccess => self.access_review(target, &object)?,
+            Review::LocalSubjectAccess => self.local_access_review(target, &object)?,
+            Review::SelfSubjectAccess => self.self_access_review(context, target, &object)?,
+            Review::SelfSubjectRules => self.self_rules_review(context, &object)?,
             // A Binding has an effect, so `create` handles it.
             Review::Binding => return Err(not_supported(&target.kind, "create")),
         };
         object["status"] = status;
         object["metadata"]["creationTimestamp"] = Value::Null;
-        Ok(Written::created(Answer::Rendered(object), warnings))
+        Ok(WriteResponse::created(
+            ResponseObject::Rendered(object),
+            warnings,
+        ))
     }
 
     /// The status of a TokenReview: the user that the token belongs to.

@@ -4,7 +4,7 @@ use kontiki_apimachinery::field_error::invalid_status;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::Object;
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ use crate::admission::{Effects, Request};
 use crate::patch::{json, merge};
 use crate::request::body::Body;
 use crate::request::decode::recheck;
-use crate::request::{Answer, Context, PatchType, Target, WriteOptions, Written};
+use crate::request::{Context, PatchType, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::modify::{Change, Modified};
 use crate::verbs::patch::{has_resource_version, preserving_type};
@@ -36,11 +36,11 @@ impl ApiServer {
         target: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         check_scale(target, &body.value)?;
-        self.catch_up(Meta::of(&body.value).resource_version())
+        self.catch_up(Meta::new(&body.value).resource_version())
             .await;
-        let has_revision = !Meta::of(&body.value).resource_version().is_empty();
+        let has_revision = !Meta::new(&body.value).resource_version().is_empty();
         self.write_scale(context, target, options, has_revision, |_| {
             Ok(body.value.clone())
         })
@@ -54,7 +54,7 @@ impl ApiServer {
         patch: PatchType,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         let has_revision = has_resource_version(patch, &body.value);
         self.write_scale(context, target, options, has_revision, |scale| {
             let mut scale = scale.clone();
@@ -79,7 +79,7 @@ impl ApiServer {
         options: &WriteOptions,
         has_revision: bool,
         change: impl Fn(&Value) -> Result<Value, Status>,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         let Modified {
             response: answer,
@@ -96,7 +96,7 @@ impl ApiServer {
         let answer = self.convert_response(&target.kind, answer).await?;
         let scale = scale_of(&target.kind, &answer.value())?;
         Ok(write_response(
-            Answer::Rendered(scale),
+            ResponseObject::Rendered(scale),
             deduplicated(warnings),
         ))
     }
@@ -108,7 +108,7 @@ impl ApiServer {
         request: &Request<'_>,
         old: &Value,
         mut scale: Value,
-        writer: Option<Writer<'_>>,
+        writer: Option<FieldManager<'_>>,
     ) -> Result<Admitted, Status> {
         let (target, kind) = (request.target, &request.target.kind);
         let old_scale = scale_of(kind, old)?;
@@ -159,7 +159,7 @@ fn check_scale(target: &Target, scale: &Value) -> Result<(), Status> {
              (autoscaling/v1, Kind=Scale)"
         )));
     }
-    let meta = Meta::of(scale);
+    let meta = Meta::new(scale);
     if !meta.name().is_empty() && meta.name() != target.name {
         return Err(Status::bad_request(format!(
             "the name of the object ({}) does not match the name on the URL ({})",

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use crate::errors::{MODIFIED, conflict};
 use crate::request::body::Body;
 use crate::request::decode::decode;
-use crate::request::{Answer, Context, Target, WriteOptions, Written};
+use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::delete::success;
 
@@ -24,8 +24,8 @@ impl ApiServer {
         target: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
-        let name = Meta::of(&body.value).name().to_owned();
+    ) -> Result<WriteResponse, Status> {
+        let name = Meta::new(&body.value).name().to_owned();
         if name.is_empty() {
             return Err(Status::bad_request(
                 "name must be provided for the Binding, and must be the name of the pod",
@@ -42,7 +42,7 @@ impl ApiServer {
         target: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         let pod = Target {
             subresource: None,
             ..target.clone()
@@ -57,7 +57,7 @@ impl ApiServer {
         pod: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         let mut warnings = Vec::new();
         let validation = options.field_validation;
         let mut binding = decode(&binding::KIND, body, validation, &mut warnings)?;
@@ -83,10 +83,10 @@ impl ApiServer {
     }
 }
 
-fn created_success(warnings: Vec<String>) -> Written {
+fn created_success(warnings: Vec<String>) -> WriteResponse {
     let mut status = success(None);
     status["code"] = json!(201);
-    Written::created(Answer::Rendered(status), warnings)
+    WriteResponse::created(ResponseObject::Rendered(status), warnings)
 }
 
 fn expect_kind(body: &Value, kind: &str, versions: &[&str]) -> Result<(), Status> {
@@ -102,7 +102,7 @@ fn expect_kind(body: &Value, kind: &str, versions: &[&str]) -> Result<(), Status
 }
 
 fn check_name(target: &Target, body: &Value, kind: &str) -> Result<(), Status> {
-    let meta = Meta::of(body);
+    let meta = Meta::new(body);
     if !meta.name().is_empty() && meta.name() != target.name {
         return Err(Status::bad_request(format!(
             "name in URL does not match name in {kind} object"

@@ -16,7 +16,7 @@ use crate::authz::content::Operation;
 use crate::errors::{MODIFIED, conflict};
 use crate::request::body::Body;
 use crate::request::decode::{decode, match_name, match_namespace, recheck};
-use crate::request::{Answer, Context, Target, WriteOptions, Written};
+use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
 use crate::verbs::write::{field_manager, write_response};
@@ -30,9 +30,9 @@ impl ApiServer {
         target: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         self.authorize(context, "update", target).await?;
-        context.audit.sends(&body.value);
+        context.audit.record_request(&body.value);
         if target.subresource == Some(Subresource::Scale) {
             return self.update_scale(context, target, body, options).await;
         }
@@ -43,7 +43,7 @@ impl ApiServer {
         match_name(target, &mut object)?;
         self.apply_defaults(target, &target.kind, &mut object)?;
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
-        self.catch_up(Meta::of(&object).resource_version()).await;
+        self.catch_up(Meta::new(&object).resource_version()).await;
         if target.subresource.is_none()
             && target.kind.create_on_update()
             && let Some(created) = self
@@ -51,12 +51,12 @@ impl ApiServer {
                 .await?
         {
             let warnings = deduplicated(warnings);
-            return Ok(Written {
+            return Ok(WriteResponse {
                 created: true,
                 ..write_response(created, warnings)
             });
         }
-        let has_revision = !Meta::of(&object).resource_version().is_empty();
+        let has_revision = !Meta::new(&object).resource_version().is_empty();
         // A status update with a revision is never retried, so it needs no copy of the object.
         let is_single_attempt = has_revision && target.subresource == Some(Subresource::Status);
         let modified = self
@@ -96,7 +96,7 @@ impl ApiServer {
         manager: &str,
         options: &WriteOptions,
         warnings: &mut Vec<String>,
-    ) -> Result<Option<Answer>, Status> {
+    ) -> Result<Option<ResponseObject>, Status> {
         match self.find_or_catch_up(context, target).await {
             Err(status) if status.reason == Reason::NotFound => {}
             found => return found.map(|_| None),
@@ -112,7 +112,7 @@ impl ApiServer {
             .await;
         match created {
             // Someone else has just created it, so it can be updated.
-            Err(status) if status.is_own(Reason::AlreadyExists) => Ok(None),
+            Err(status) if status.has_local_reason(Reason::AlreadyExists) => Ok(None),
             created => {
                 let converted = self.convert_response(&target.kind, created?).await?;
                 Ok(Some(converted))
@@ -143,8 +143,8 @@ impl ApiServer {
             });
         }
         check_identity(target, old, &new)?;
-        let sent = Meta::of(&new).resource_version();
-        if !sent.is_empty() && sent != Meta::of(old).resource_version() {
+        let sent = Meta::new(&new).resource_version();
+        if !sent.is_empty() && sent != Meta::new(old).resource_version() {
             return Err(conflict(kind, &target.name, MODIFIED));
         }
         let request = Request {
@@ -162,7 +162,7 @@ impl ApiServer {
         let part = target.subresource.filter(|part| is_part_of_spec(*part));
         if let Some(part) = part {
             // Before managed fields are updated, because the other fields do not change and so get no new owner.
-            kind.prepare_part(part, &mut new, old);
+            kind.prepare_subresource(part, &mut new, old);
         }
         if let Some(writer) = change.writer {
             let live = versions::in_version(kind, old);
@@ -221,7 +221,7 @@ fn unconditional(kind: &Kind, name: &str) -> Status {
 
 /// If the body contains a uid, it must match.
 fn check_identity(target: &Target, old: &Value, new: &Value) -> Result<(), Status> {
-    let (sent, stored) = (Meta::of(new).uid(), Meta::of(old).uid());
+    let (sent, stored) = (Meta::new(new).uid(), Meta::new(old).uid());
     if sent.is_empty() || sent == stored {
         return Ok(());
     }

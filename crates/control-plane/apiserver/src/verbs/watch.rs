@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
-use kontiki_base::concurrency::{Place, Places};
+use kontiki_base::concurrency::{ConcurrencyLimiter, Permit};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{Relay, Revision, Snapshot};
+use kontiki_state::{RemoteHistory, Revision, Snapshot};
 use tokio::time::Instant;
 
 use crate::authn::service_accounts::limit_key;
@@ -39,7 +39,7 @@ const MIN_TIMEOUT: Duration = Duration::from_secs(1800);
 
 /// A watch that was accepted, before its first event.
 pub(crate) struct StartedWatch {
-    pub(crate) permit: Place,
+    pub(crate) permit: Permit,
     pub(crate) reader: WatchReader,
     pub(crate) cursor: Revision,
     pub(crate) plan: Plan,
@@ -78,11 +78,14 @@ impl ApiServer {
     ) -> Result<StartedWatch, Status> {
         self.authorize_selection(context, "watch", target, options.field_selector.as_deref())
             .await?;
-        if target.kind.is_observed() || target.kind.review().is_some() {
+        if target.kind.is_virtual() || target.kind.review().is_some() {
             return Err(not_supported(&target.kind, "watch"));
         }
         let selection = Selection::for_watch(target, options)?;
-        let permit = self.0.watches.take(Some(limit_key(&context.user.name)))?;
+        let permit = self
+            .0
+            .watches
+            .try_acquire(Some(limit_key(&context.user.name)))?;
         let consistency = ReadConsistency::parse(options.resource_version.as_deref())?;
         let sends_initial = match (options.send_initial_events, consistency) {
             (Some(sends), _) => sends,
@@ -144,15 +147,15 @@ impl ApiServer {
 /// Continues a watch that a replica has begun: sends the events after `from` from a gateway's own buffer. These objects are
 /// already in the version of the target's kind.
 pub(crate) fn follow_relay(
-    relay: Relay,
-    watches: &Arc<Places>,
+    relay: RemoteHistory,
+    watches: &Arc<ConcurrencyLimiter>,
     target: &Target,
     options: &WatchOptions,
     from: Revision,
 ) -> Result<WatchStream, Status> {
     let selection = Selection::for_watch(target, options)?;
     let events = stream(StartedWatch {
-        permit: watches.take(None)?,
+        permit: watches.try_acquire(None)?,
         reader: WatchReader::new(Arc::new(relay), target, selection),
         cursor: from,
         plan: Plan::following(options, &SystemRandom),

@@ -7,9 +7,9 @@ use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_registry::{header_of, key_of, render};
 use kontiki_replication::Lane;
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_scheme::kind::Kind;
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::{Key, Object, Op, OpResult, Precondition};
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ use crate::authn::service_accounts;
 use crate::errors::{
     conflict, definition_unavailable, first_failure, namespace_not_found, namespace_terminating,
 };
-use crate::request::{Answer, Context, MANAGER_BYTES, Target, WriteOptions, Written};
+use crate::request::{Context, MANAGER_BYTES, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 
 /// The queue that a write waits in.
@@ -57,8 +57,8 @@ impl ApiServer {
         target: &'a Target,
         manager: &'a str,
         now: &'a str,
-    ) -> Writer<'a> {
-        Writer::new(&target.kind, manager, now).to(target.subresource)
+    ) -> FieldManager<'a> {
+        FieldManager::new(&target.kind, manager, now).with_subresource(target.subresource)
     }
 
     /// The current time in RFC 3339.
@@ -78,7 +78,7 @@ impl ApiServer {
             .await?;
         if let Some((idx, failure)) = first_failure(&results) {
             return match (&ops[idx], failure) {
-                (Op::Check { key, .. }, failure) if *key.resource == *DEFINITIONS => {
+                (Op::Check { key, .. }, failure) if *key.resource == *CRD_RESOURCE => {
                     Err(definition_unavailable(failure))
                 }
                 (Op::Check { key, .. }, OpResult::NotFound) => Err(namespace_not_found(&key.name)),
@@ -109,7 +109,7 @@ pub(crate) fn namespace_check(target: &Target) -> Option<Op> {
 /// Makes sure that the CustomResourceDefinition of a new object exists and is not being deleted.
 pub(crate) fn definition_check(kind: &Kind) -> Option<Op> {
     kind.definition().map(|definition| Op::Check {
-        key: Key::new(DEFINITIONS, "", &*definition.resource),
+        key: Key::new(CRD_RESOURCE, "", &*definition.resource),
         pre: Precondition::uid(&*definition.uid),
         not_deleting: true,
     })
@@ -130,8 +130,8 @@ pub(crate) fn computed(kind: &Kind, value: Value) -> Arc<Object> {
 }
 
 /// The response to a write that created nothing.
-pub(crate) fn write_response(object: Answer, warnings: Vec<String>) -> Written {
-    Written {
+pub(crate) fn write_response(object: ResponseObject, warnings: Vec<String>) -> WriteResponse {
+    WriteResponse {
         object,
         created: false,
         accepted: false,

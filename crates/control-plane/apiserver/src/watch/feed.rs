@@ -28,14 +28,12 @@ pub enum Start {
     Oldest,
     After(Revision),
     /// With the current objects.
-    #[deprecated = "Present=>CurrentState later 428910019"]
-    Present,
+    CurrentState,
 }
 
 /// One message of a feed.
 #[derive(Debug, Clone, Default)]
-#[deprecated = "Fed=>FeedChunk later 428910016"]
-pub struct Fed {
+pub struct FeedChunk {
     /// Initial objects. They precede all events.
     pub objects: Vec<Arc<Object>>,
     /// Events, oldest first.
@@ -46,17 +44,15 @@ pub struct Fed {
 
 pub struct Feed {
     /// The revision after which its events begin.
-    #[deprecated = "floor=>start_revision later 428910018"]
-    pub floor: Revision,
+    pub start_revision: Revision,
     /// Ends after an error.
-    #[deprecated = "pieces=>chunks later 428910017"]
-    pub pieces: BoxStream<'static, Result<Fed, Status>>,
+    pub chunks: BoxStream<'static, Result<FeedChunk, Status>>,
 }
 
 impl ApiServer {
     /// Starts a feed of all events of a kind.
     pub async fn feed(&self, kind: &Kind, start: Start) -> Result<Feed, Status> {
-        let permit = self.0.watches.take(None)?;
+        let permit = self.0.watches.try_acquire(None)?;
         let resource = Arc::clone(kind.resource());
         let woken = Arc::new(Notify::new());
         let waker = Arc::clone(&woken);
@@ -72,7 +68,7 @@ impl ApiServer {
                 since(revision).map_err(|error| too_old_revision(revision, error.oldest))?;
                 revision
             }
-            Start::Present => {
+            Start::CurrentState => {
                 self.read_barrier(&Context::default()).await?;
                 let snapshot = self.store().snapshot();
                 present = Some(snapshot.list(&resource, None, None).collect::<Vec<_>>());
@@ -84,9 +80,9 @@ impl ApiServer {
             let _held = (permit, subscription);
             let mut cursor = floor;
             for chunk in chunk_by_size(present.unwrap_or_default(), |object| converted_size(&kind, object)) {
-                yield Fed { objects: server.convert_feed_objects(&kind, chunk).await?, ..Fed::default() };
+                yield FeedChunk { objects: server.convert_feed_objects(&kind, chunk).await?, ..FeedChunk::default() };
             }
-            yield Fed { revision: cursor, ..Fed::default() };
+            yield FeedChunk { revision: cursor, ..FeedChunk::default() };
             let mut reported = cursor;
             loop {
                 let now = server.store().revision();
@@ -97,7 +93,7 @@ impl ApiServer {
                     cursor = chunk.last().map_or(cursor, |last| last.revision);
                     let events = server.convert_feed_events(&kind, chunk).await?;
                     reported = cursor;
-                    yield Fed { events, revision: cursor, ..Fed::default() };
+                    yield FeedChunk { events, revision: cursor, ..FeedChunk::default() };
                 }
                 if !is_caught_up {
                     continue;
@@ -108,14 +104,14 @@ impl ApiServer {
                     server.current_kind(&kind)?;
                     if cursor > reported {
                         reported = cursor;
-                        yield Fed { revision: cursor, ..Fed::default() };
+                        yield FeedChunk { revision: cursor, ..FeedChunk::default() };
                     }
                 }
             }
         };
         Ok(Feed {
-            floor,
-            pieces: Box::pin(pieces),
+            start_revision: floor,
+            chunks: Box::pin(pieces),
         })
     }
 

@@ -12,7 +12,7 @@ use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{
-    Crowd, Event, EventKind, History, Interest, Listener, Object, Revision, Snapshot, Subscription,
+    Event, EventKind, FanOut, History, Interest, Listener, Object, Revision, Snapshot, Subscription,
 };
 use tokio::runtime::Handle;
 
@@ -56,14 +56,14 @@ impl Notifications {
 }
 
 impl Listener for Notifications {
-    fn call(&self, after: Revision) {
+    fn notify(&self, after: Revision) {
         // Only the first event after a pause has to wake the watch.
         if self.after.fetch_min(after, Ordering::AcqRel) == NONE_PENDING {
             self.task.wake();
         }
     }
 
-    fn call_crowd(&self, crowd: Crowd) {
+    fn spawn_fan_out(&self, crowd: FanOut) {
         let _inside = self.runtime.enter();
         spawn(TaskKind::Request, wake_all(crowd));
     }
@@ -75,11 +75,11 @@ const WAKE_BATCH: usize = 64;
 /// events in batches.
 const PAUSE_PER_WATCH: Duration = Duration::from_micros(1);
 
-async fn wake_all(mut crowd: Crowd) {
-    while crowd.begin() {
+async fn wake_all(mut crowd: FanOut) {
+    while crowd.begin_round() {
         let mut n_called = 0;
         loop {
-            let n_more = crowd.call(WAKE_BATCH);
+            let n_more = crowd.notify_next(WAKE_BATCH);
             if n_more == 0 {
                 break;
             }
@@ -200,7 +200,7 @@ impl WatchReader {
             *cursor = last.revision;
         }
         if events.len() == limits::WATCH_BATCH {
-            self.notifications.call(*cursor);
+            self.notifications.notify(*cursor);
         }
         Ok(Some(
             events
@@ -248,7 +248,9 @@ impl WatchReader {
             }
             (Some(previous), false) => {
                 // Send the last matching state, with the revision at which the object stopped matching.
-                Some(WatchEvent::Deleted(Arc::new(previous.at(event.revision))))
+                Some(WatchEvent::Deleted(Arc::new(
+                    previous.with_revision(event.revision),
+                )))
             }
         }
     }

@@ -9,12 +9,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kontiki_base::concurrency::Places;
+use kontiki_base::concurrency::ConcurrencyLimiter;
 use kontiki_base::status::Status;
 /// The group of gateways. Only a certificate in this group can use the calls that are reserved for them.
 pub use kontiki_kinds::auth::certificate_signing_request::GATEWAYS;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{Relay, Revision};
+use kontiki_state::{RemoteHistory, Revision};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::authn::PeerCert;
@@ -27,8 +27,7 @@ pub const GATEWAY_PREFIX: &str = "system:kontiki:gateway:";
 
 /// Extension of a request from a gateway that continues watches itself, from its own ring.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[deprecated = "TakesOver=>GatewayContinuesWatch later 428910043"]
-pub struct TakesOver;
+pub struct GatewayContinuesWatch;
 
 /// The client whose request is forwarded.
 #[derive(Debug, Clone, Default)]
@@ -37,8 +36,7 @@ pub struct Client {
     pub cert: Option<PeerCert>,
     pub peer: Option<SocketAddr>,
     /// The gateway continues a watch once the replica has started it.
-    #[deprecated = "takes_over=>continues_watch later 428910044"]
-    pub takes_over: bool,
+    pub continues_watch: bool,
 }
 
 /// A bidirectional byte stream.
@@ -56,7 +54,7 @@ pub trait Replicas: Send + Sync + 'static {
 
 /// The watches of a gateway.
 #[derive(Debug, Clone)]
-pub struct Watches(Arc<Places>);
+pub struct Watches(Arc<ConcurrencyLimiter>);
 
 impl Default for Watches {
     fn default() -> Self {
@@ -68,7 +66,7 @@ impl Watches {
     /// Continues a watch that a replica has started, after revision `from`.
     pub fn follow(
         &self,
-        relay: Relay,
+        relay: RemoteHistory,
         target: &Target,
         options: &WatchOptions,
         from: Revision,

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use kontiki_apiserver::authn::Credentials;
 use kontiki_apiserver::testing::{
-    self, ADMIN_TOKEN, Memory, PLAIN_TOKEN, admin, collection, create, jane, object, server_with,
+    self, ADMIN_TOKEN, MemoryStore, PLAIN_TOKEN, admin, collection, create, jane, object,
+    server_with,
 };
 use kontiki_apiserver::{Body, Context};
 use kontiki_base::status::Reason;
@@ -68,7 +69,7 @@ async fn node_can_only_read_its_own_object() {
 
 #[tokio::test]
 async fn no_leader_is_retried_and_other_propose_errors_are_returned() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let maps = collection("configmaps", "default");
     memory.fail_next(ProposeError::NoLeader);
@@ -103,7 +104,7 @@ async fn no_leader_is_retried_and_other_propose_errors_are_returned() {
 
 #[tokio::test]
 async fn events_and_system_users_use_separate_lanes() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let event = json!({"metadata": {"name": "e"}, "involvedObject": {"kind": "Pod", "namespace": "default"}});
     post(&server, &collection("events", "default"), event)
@@ -131,7 +132,7 @@ impl kontiki_apiserver::NodeLiveness for FixedHeartbeat {
 #[tokio::test]
 async fn node_lease_and_heartbeat_come_from_memory() {
     let liveness = std::sync::Arc::new(FixedHeartbeat(4_000_000_000_000));
-    let server = server_with(Memory::default(), liveness).await;
+    let server = server_with(MemoryStore::default(), liveness).await;
     let node = json!({"metadata": {"name": "n"}, "status": {"conditions": [{"type": "Ready",
         "status": "True", "lastHeartbeatTime": "2026-01-01T00:00:00Z"}]}});
     let node = create(&server, "nodes", "", node).await;

@@ -1,6 +1,6 @@
 //! Tests of atomic batches: all or nothing, conflicts, address allocation and dry runs.
 
-use kontiki_apiserver::testing::{self, Memory, admin, collection, create, jane, object, pod};
+use kontiki_apiserver::testing::{self, MemoryStore, admin, collection, create, jane, object, pod};
 use kontiki_apiserver::{ApiServer, Body, DeleteOptions, Operation, Outcome, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use serde_json::{Value, json};
@@ -158,7 +158,7 @@ async fn one_failure_aborts_whole_batch() {
 
 #[tokio::test]
 async fn conflict_is_retried_unless_revision_is_given() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let stored = create(&server, "configmaps", "default", map("a", "1")).await;
     let target = object("configmaps", "default", "a");

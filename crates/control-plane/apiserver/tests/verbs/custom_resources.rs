@@ -5,10 +5,10 @@ use kontiki_apiserver::PatchType::{Json, Merge, Strategic};
 use kontiki_apiserver::testing::{self, admin, define, object};
 use kontiki_apiserver::{
     ApiServer, Body, FieldValidation, ListOptions, PatchType, Target, WatchEvent, WatchOptions,
-    WriteOptions, shown_item,
+    WriteOptions, convert_item,
 };
 use kontiki_base::status::{Reason, Status};
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
@@ -269,7 +269,7 @@ async fn objects_are_returned_in_requested_version() {
     );
     let all = target(&server, "v1", "");
     let page = list_as(&server, &admin(), &all).await;
-    for item in page.unwrap().items.walk() {
+    for item in page.unwrap().items.iter_lazy() {
         assert_eq!(item.value()["apiVersion"], "stable.example.com/v1");
     }
 }
@@ -297,7 +297,7 @@ async fn new_defaults_apply_to_existing_objects() {
     create_crontab(&server, "a", json!({"cron": "a"}))
         .await
         .unwrap();
-    let object_target = object(DEFINITIONS, "", "crontabs.stable.example.com");
+    let object_target = object(CRD_RESOURCE, "", "crontabs.stable.example.com");
     let mut changed = get(&server, &object_target).await.unwrap();
     let properties = "/spec/versions/0/schema/openAPIV3Schema/properties/spec/properties";
     let properties = changed.pointer_mut(properties).unwrap();
@@ -307,7 +307,7 @@ async fn new_defaults_apply_to_existing_objects() {
     assert_eq!(read["spec"]["fresh"], "new");
     let all = target(&server, "v1", "");
     let page = list_as(&server, &admin(), &all).await;
-    let listed = shown_item(&all.kind, &page.unwrap().items[0]).unwrap();
+    let listed = convert_item(&all.kind, &page.unwrap().items[0]).unwrap();
     assert_eq!(listed.value()["spec"]["fresh"], "new");
 }
 
@@ -356,7 +356,7 @@ async fn terminating_definition_rejects_creates() {
         .await
         .unwrap();
     let collection = target(&server, "v1", "");
-    let object_target = object(DEFINITIONS, "", "crontabs.stable.example.com");
+    let object_target = object(CRD_RESOURCE, "", "crontabs.stable.example.com");
     let terminating = delete(&server, &object_target).await.unwrap();
     assert_eq!(
         terminating["metadata"]["finalizers"],

@@ -1,6 +1,6 @@
 //! Tests of evictions and PodDisruptionBudgets.
 
-use kontiki_apiserver::testing::{self, Memory, admin, create, object, pod};
+use kontiki_apiserver::testing::{self, MemoryStore, admin, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use kontiki_scheme::kind::Subresource;
@@ -168,7 +168,7 @@ async fn stale_or_multiple_budgets_block_all_but_finished_pods() {
 
 #[tokio::test]
 async fn eviction_rechecks_budget_after_conflict() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let counts = json!({"disruptionsAllowed": 1, "currentHealthy": 2, "desiredHealthy": 1});
     let pods = [("a", true), ("b", true)];

@@ -27,7 +27,7 @@ mod watch_verb;
 use kontiki_apiserver::testing::{admin, collection, create, object};
 use kontiki_apiserver::{
     ApiServer, Body, Context, DeleteOptions, GetOptions, ListOptions, Page, PatchType, Target,
-    WriteOptions, Written,
+    WriteOptions, WriteResponse,
 };
 use kontiki_base::status::{Reason, Status};
 use serde_json::{Value, json};
@@ -73,7 +73,7 @@ async fn create_as(
     user: &Context,
     target: &Target,
     body: impl Into<Body>,
-) -> Result<Written, Status> {
+) -> Result<WriteResponse, Status> {
     let options = WriteOptions::default();
     server.create(user, target, body.into(), &options).await
 }
@@ -87,7 +87,7 @@ async fn get(server: &ApiServer, target: &Target) -> Result<Value, Status> {
     get_as(server, &admin(), target).await
 }
 
-async fn post(server: &ApiServer, target: &Target, value: Value) -> Result<Written, Status> {
+async fn post(server: &ApiServer, target: &Target, value: Value) -> Result<WriteResponse, Status> {
     create_as(server, &admin(), target, value).await
 }
 

@@ -1,6 +1,6 @@
 //! Tests of LimitRanges, Pod Security, external IPs, protected namespaces and RuntimeClasses.
 
-use kontiki_apiserver::testing::{self, Memory, collection, create, object, pod};
+use kontiki_apiserver::testing::{self, MemoryStore, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Options};
 use kontiki_base::status::Reason;
 use kontiki_scheme::kind::Subresource;
@@ -170,7 +170,7 @@ async fn external_ips_are_denied_by_default() {
         allow_service_external_ips: true,
         ..Options::default()
     };
-    let server = testing::server_with_options(Memory::default(), options).await;
+    let server = testing::server_with_options(MemoryStore::default(), options).await;
     post(&server, &services, service).await.unwrap();
 }
 

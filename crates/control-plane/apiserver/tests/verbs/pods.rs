@@ -1,6 +1,8 @@
 //! Tests of pod subresources (binding, logs, ephemeral containers, resize), and of stored pods that are invalid.
 
-use kontiki_apiserver::testing::{self, Memory, admin, collection, create, creation, object, pod};
+use kontiki_apiserver::testing::{
+    self, MemoryStore, admin, collection, create, creation, object, pod,
+};
 use kontiki_apiserver::{ApiServer, Body, LogOptions, PatchType, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use kontiki_replication::{Lane, ReplicatedStore as _};
@@ -23,7 +25,7 @@ fn binding_to(node: &str) -> Value {
 
 #[tokio::test]
 async fn invalid_stored_pod_stays_usable_but_gains_no_new_errors() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let too_long = "x".repeat(64);
     let mut invalid = create(&server, "pods", "default", pod("valid")).await;

@@ -1,6 +1,6 @@
 //! Tests of ResourceQuotas, which are charged in the write's own transaction and so hold under concurrency.
 
-use kontiki_apiserver::testing::{self, Memory, admin, collection, create, object, pod};
+use kontiki_apiserver::testing::{self, MemoryStore, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, Operation, Outcome, WriteOptions};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
@@ -36,7 +36,7 @@ fn is_exceeded(status: &Status) -> bool {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn concurrent_creates_on_two_replicas_never_exceed_quota() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     quota(&server, json!({"pods": "10", "count/pods": "50"})).await;
     let other = ApiServer::new(memory, server.options().clone());
@@ -90,7 +90,7 @@ async fn quota_errors_match_upstream() {
 
 #[tokio::test]
 async fn create_rechecks_quota_after_conflict() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     quota(&server, json!({"pods": "1"})).await;
     let snapshot = server.store().snapshot();

@@ -1,6 +1,8 @@
 //! Tests of RBAC: grants, the prevention of privilege escalation, and access reviews.
 
-use kontiki_apiserver::testing::{self, Memory, admin, collection, create, creation, jane, object};
+use kontiki_apiserver::testing::{
+    self, MemoryStore, admin, collection, create, creation, jane, object,
+};
 use kontiki_apiserver::{
     ApiServer, Body, Context, DeleteOptions, ListOptions, PatchType, WriteOptions,
 };
@@ -48,7 +50,7 @@ async fn list(
 
 #[tokio::test]
 async fn lagging_replica_catches_up_before_denying() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let rules = json!([{"verbs": ["list"], "apiGroups": [""], "resources": ["pods"]}]);
     let mut bound = binding("pods", "Role", "pods");

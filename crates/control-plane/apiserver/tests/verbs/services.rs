@@ -1,6 +1,6 @@
 //! Tests of the allocation and release of ClusterIPs and NodePorts.
 
-use kontiki_apiserver::testing::{self, Memory, collection, create, object};
+use kontiki_apiserver::testing::{self, MemoryStore, collection, create, object};
 use kontiki_apiserver::{ApiServer, Options};
 use kontiki_base::status::Reason;
 use kontiki_scheme::kind::Subresource;
@@ -48,7 +48,7 @@ async fn cluster_ip_is_allocated_stable_and_unique() {
 
 #[tokio::test]
 async fn final_status_update_conflicts_if_claim_was_removed() {
-    let memory = Memory::default();
+    let memory = MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let web = object("services", "default", "web");
     let mut created = service("web", json!({}));
@@ -172,7 +172,7 @@ async fn dual_stack_follows_policy_and_cluster_ranges() {
         },
         ..Options::default()
     };
-    let server = testing::server_with_options(Memory::default(), options).await;
+    let server = testing::server_with_options(MemoryStore::default(), options).await;
     let created = wants("a", "PreferDualStack");
     let created = create(&server, "services", "default", created).await;
     assert_eq!(created["spec"]["ipFamilies"], json!(["IPv4", "IPv6"]));

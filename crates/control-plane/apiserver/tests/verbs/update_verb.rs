@@ -178,7 +178,7 @@ async fn scale_reads_and_writes_replicas() {
 
 #[tokio::test]
 async fn scale_patch_retries_after_conflict() {
-    let memory = testing::Memory::default();
+    let memory = testing::MemoryStore::default();
     let server = testing::server_over(memory.clone()).await;
     let web = object("deployments.apps", "default", "web");
     let stored = create(&server, "deployments.apps", "default", deployment("web", 1)).await;

@@ -3,7 +3,8 @@
 use futures::StreamExt as _;
 use kontiki_apiserver::testing::{admin, create, server};
 use kontiki_apiserver::{
-    ApiServer, DeleteOptions, ListOptions, PatchType, Target, WatchEvent, WatchOptions, shown_item,
+    ApiServer, DeleteOptions, ListOptions, PatchType, Target, WatchEvent, WatchOptions,
+    convert_item,
 };
 use kontiki_base::status::Reason;
 use kontiki_kinds::built_in::by_path;
@@ -148,7 +149,7 @@ async fn lists_and_watches_use_requested_version() {
     let server = server_with_autoscaler().await;
     let old = autoscaler("v1", "");
     let page = list_as(&server, &admin(), &old).await.unwrap();
-    let item = shown_item(&old.kind, &page.items[0]).unwrap().value();
+    let item = convert_item(&old.kind, &page.items[0]).unwrap().value();
     assert_eq!(item["apiVersion"], "autoscaling/v1");
     assert_eq!(item["spec"]["targetCPUUtilizationPercentage"], 60);
     let mut watch = server
@@ -200,7 +201,7 @@ async fn both_event_groups_share_storage() {
         ..ListOptions::default()
     };
     let page = server.list(&admin(), &collection, &options).await.unwrap();
-    let converted = shown_item(&collection.kind, &page.items[0]).unwrap();
+    let converted = convert_item(&collection.kind, &page.items[0]).unwrap();
     assert_eq!(converted.value()["note"], "hello");
     let options = ListOptions {
         field_selector: Some("involvedObject.name=p".into()),
@@ -216,7 +217,7 @@ async fn both_event_groups_share_storage() {
         .delete_collection(&admin(), &collection, &DeleteOptions::default(), &selected)
         .await
         .unwrap();
-    let converted = shown_item(&collection.kind, &deleted.items[0]).unwrap();
+    let converted = convert_item(&collection.kind, &deleted.items[0]).unwrap();
     assert_eq!(converted.value()["note"], "hello");
     let core = target("", "v1", "events", "e");
     assert!(get(&server, &core).await.is_err());

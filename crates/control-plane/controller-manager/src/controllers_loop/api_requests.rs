@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use kontiki_controllers::{ApiResponse, ApiResponses, Question};
+use kontiki_controllers::{ApiRequest, ApiResponse, ApiResponses};
 use serde_json::Value;
 
 use super::WorkItem;
-use crate::Ask;
+use crate::ApiClient;
 
 /// The maximum number of requests in flight.
 const MAX_IN_FLIGHT: usize = 256;
@@ -24,13 +24,13 @@ type Body = Result<Arc<Value>, String>;
 #[derive(Default)]
 pub(super) struct RequestCache {
     pub(super) responses: ApiResponses,
-    waiting: BTreeMap<Question, Vec<WorkItem>>,
-    in_flight: FuturesUnordered<BoxFuture<'static, (Question, Body)>>,
+    waiting: BTreeMap<ApiRequest, Vec<WorkItem>>,
+    in_flight: FuturesUnordered<BoxFuture<'static, (ApiRequest, Body)>>,
 }
 
 /// Whether a request has to wait for one in flight: an identical one, or another CSI call for the same object. This keeps a
 /// volume from being detached from a node while it is being attached there.
-fn waits_for(request: &Question, sent: &Question) -> bool {
+fn waits_for(request: &ApiRequest, sent: &ApiRequest) -> bool {
     let are_calls = request.body.is_some() && sent.body.is_some();
     request == sent || (are_calls && request.query == sent.query)
 }
@@ -38,7 +38,12 @@ fn waits_for(request: &Question, sent: &Question) -> bool {
 impl RequestCache {
     /// Sends a request for a key, or makes the key wait for the response to an identical one. Returns false if too many
     /// requests are in flight.
-    pub(super) fn send(&mut self, client: &Ask, request: Question, item: &WorkItem) -> bool {
+    pub(super) fn send(
+        &mut self,
+        client: &ApiClient,
+        request: ApiRequest,
+        item: &WorkItem,
+    ) -> bool {
         let mut pending = self.waiting.iter_mut();
         if let Some((_, waiting)) = pending.find(|(sent, _)| waits_for(&request, sent)) {
             if !waiting.contains(item) {
@@ -60,12 +65,12 @@ impl RequestCache {
     }
 
     /// Waits for the next response. Returns `None` if no request is in flight.
-    pub(super) async fn next(&mut self) -> Option<(Question, Body)> {
+    pub(super) async fn next(&mut self) -> Option<(ApiRequest, Body)> {
         self.in_flight.next().await
     }
 
     /// Caches a response, and returns the work items that waited for it.
-    pub(super) fn take(&mut self, request: Question, body: Body, now_ms: u64) -> Vec<WorkItem> {
+    pub(super) fn take(&mut self, request: ApiRequest, body: Body, now_ms: u64) -> Vec<WorkItem> {
         let waiting = self.waiting.remove(&request).unwrap_or_default();
         self.responses
             .retain(|_, response| response.at_ms + CACHE_TTL_MS > now_ms);

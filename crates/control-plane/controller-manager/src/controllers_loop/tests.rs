@@ -2,12 +2,12 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_controllers::commit::commit;
-use kontiki_controllers::{Question, Settings, Write};
+use kontiki_controllers::{ApiRequest, Settings, Write};
 use kontiki_registry::testing::{fixture_writer, ready};
 use kontiki_replication::ReadError;
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::{Command, Header, Key, Revision, Store};
 use serde_json::{Value, json};
 
@@ -42,7 +42,7 @@ impl ReplicatedStore for LocalStore {
         let this = self.clone();
         Box::pin(async move {
             tokio::task::yield_now().await;
-            if proposal.admissible().is_err() {
+            if proposal.check_limits().is_err() {
                 return Err(ProposeError::TooLarge);
             }
             let index = this.index.fetch_add(1, Ordering::SeqCst) + 1;
@@ -105,7 +105,7 @@ impl LocalStore {
     /// Marks a CRD as established, as its controller would. Returns whether the write succeeded.
     fn establish(&self, definition: &str) -> bool {
         let snapshot = self.store.snapshot();
-        let found = snapshot.find(DEFINITIONS, "", definition).unwrap();
+        let found = snapshot.find(CRD_RESOURCE, "", definition).unwrap();
         let mut object = found.value();
         object["status"] = json!({
             "acceptedNames": object["spec"]["names"],
@@ -262,7 +262,7 @@ async fn ca_rotation_is_published_without_a_resync() {
             .store
             .snapshot()
             .find("services", "default", "kubernetes");
-        service.unwrap().value()["metadata"]["annotations"][AUTHORITIES].clone()
+        service.unwrap().value()["metadata"]["annotations"][AUTHORITIES_ANNOTATION].clone()
     };
     let scenario = async {
         backend.settle().await;
@@ -320,11 +320,11 @@ async fn crd_established_during_a_refresh_is_not_missed() {
 fn csi_calls_for_one_object_are_serialized() {
     let num_sent = Arc::new(AtomicUsize::new(0));
     let counted = num_sent.clone();
-    let ask: crate::Ask = Arc::new(move |_| {
+    let ask: crate::ApiClient = Arc::new(move |_| {
         counted.fetch_add(1, Ordering::SeqCst);
         Box::pin(std::future::pending())
     });
-    let call = |method: &str, uid: &str| Question {
+    let call = |method: &str, uid: &str| ApiRequest {
         path: method.to_owned(),
         query: vec![("for", uid.to_owned())],
         body: Some("{}".to_owned()),

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use kontiki_apimachinery::meta::add_finalizer;
-use kontiki_kinds::resource::devices::{CLAIMS, CONSUMERS, FINALIZER};
+use kontiki_kinds::resource::devices::{CLAIMS, FINALIZER, MAX_CONSUMERS};
 use kontiki_kinds::resource::resource_claim;
 use kontiki_registry::Component;
-use kontiki_scheduler::{Grant, PodRef};
+use kontiki_scheduler::{ClaimUpdate, PodRef};
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::{Value, json};
 
@@ -19,7 +19,7 @@ use super::Placement;
 pub struct Binding {
     pub pod: PodRef,
     /// The allocations and reservations to write to the pod's claims.
-    pub grants: Vec<Grant>,
+    pub grants: Vec<ClaimUpdate>,
     /// The writes to the pod itself.
     pub placement: Placement,
 }
@@ -52,7 +52,7 @@ impl Group {
 pub fn group(bindings: Vec<Binding>) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for binding in bindings {
-        let key = |grant: &Grant| Key::new(CLAIMS, &*binding.pod.namespace, &*grant.claim);
+        let key = |grant: &ClaimUpdate| Key::new(CLAIMS, &*binding.pod.namespace, &*grant.claim);
         let claims: BTreeSet<Key> = binding.grants.iter().map(key).collect();
         let shares_claim = |group: &Group| !group.claims.is_disjoint(&claims);
         let (connected, mut others): (Vec<Group>, Vec<Group>) =
@@ -122,7 +122,10 @@ fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Cl
             *consumers = json!([]);
         }
         add(consumers, consumer.clone());
-        if consumers.as_array().is_some_and(|it| it.len() > CONSUMERS) {
+        if consumers
+            .as_array()
+            .is_some_and(|it| it.len() > MAX_CONSUMERS)
+        {
             return None;
         }
         changed.insert(claim.key.clone(), (claim, object));

@@ -3,7 +3,7 @@
 use kontiki_kinds::by_resource;
 use kontiki_registry::testing::{component, create_op, ready};
 use kontiki_registry::{Actor, header_of, render};
-use kontiki_scheduler::Grant;
+use kontiki_scheduler::ClaimUpdate;
 use kontiki_state::{Command, Proposal, State};
 
 use super::devices::{Binding, allocate, group};
@@ -15,7 +15,8 @@ fn with_pod() -> (State, PodRef) {
         "metadata": {"name": "web", "namespace": "default", "uid": "u1", "generation": 1},
         "spec": {"containers": [{"name": "c", "image": "i"}]}, "status": {"phase": "Pending"}});
     let kind = by_resource("pods").unwrap();
-    Writer::new(kind, "kube-controller-manager", "2026-01-01T00:00:00Z").update(None, &mut pod);
+    FieldManager::new(kind, "kube-controller-manager", "2026-01-01T00:00:00Z")
+        .update(None, &mut pod);
     let op = create_op(kind, pod);
     let mut state = State::new();
     apply(&mut state, 1, vec![op]);
@@ -139,7 +140,7 @@ fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     let mut state = State::new();
     apply(&mut state, 1, claims.into_iter().map(create).collect());
     let binding = |name: &str, grants: &[(&str, bool)]| {
-        let grant = |(claim, is_new): &(&str, bool)| Grant {
+        let grant = |(claim, is_new): &(&str, bool)| ClaimUpdate {
             claim: (*claim).to_owned(),
             allocation: is_new.then(Default::default),
         };

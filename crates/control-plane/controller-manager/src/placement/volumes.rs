@@ -1,7 +1,7 @@
 //! Writes the selected node to claims that wait for their first consumer, before the pod is bound.
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kontiki_apimachinery::volumes::{SELECTED_NODE, claims_of};
+use kontiki_apimachinery::volumes::{SELECTED_NODE, pod_claim_names};
 use kontiki_base::resources::PERSISTENT_VOLUME_CLAIMS;
 use kontiki_base::status::Status;
 use kontiki_controllers::PartialPod;
@@ -23,7 +23,7 @@ pub(super) async fn select_node(
         return Ok(None);
     };
     let (mut waits, mut ops) = (false, Vec::new());
-    for name in claims_of(&typed) {
+    for name in pod_claim_names(&typed) {
         let claim = scheduler
             .snapshot()
             .find(PERSISTENT_VOLUME_CLAIMS, &pod.key.namespace, &name);

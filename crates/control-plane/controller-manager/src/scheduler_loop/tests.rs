@@ -8,7 +8,7 @@ use kontiki_base::clock::Clock;
 use kontiki_kinds::by_resource;
 use kontiki_registry::testing::create_op;
 use kontiki_replication::ReadError;
-use kontiki_state::{Command, Key, Op, Origin, Precondition, Revision, State, Store};
+use kontiki_state::{Command, Key, Op, Precondition, Revision, State, StatePosition, Store};
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
@@ -88,10 +88,10 @@ impl DelayingStore {
     /// Replaces the state, as a follower does after falling behind.
     fn install_a_snapshot(&self) {
         let snapshot = self.store.snapshot();
-        let origin = Origin {
+        let origin = StatePosition {
             index: snapshot.index(),
             revision: snapshot.revision(),
-            ..Origin::default()
+            ..StatePosition::default()
         };
         let objects = snapshot.objects();
         let objects =
@@ -182,7 +182,7 @@ impl ReplicatedStore for ReactingStore {
     ) -> BoxFuture<'_, Result<Vec<OpResult>, ProposeError>> {
         let this = self.clone();
         Box::pin(async move {
-            if proposal.admissible().is_err() {
+            if proposal.check_limits().is_err() {
                 return Err(ProposeError::TooLarge);
             }
             let more = (this.reaction)(proposal.ops[0].key());

@@ -27,7 +27,7 @@ impl Controller for AdmissionPolicyStatus {
             return Ok(plan);
         };
         let policy = object.value();
-        let generation = Meta::of(&policy).generation();
+        let generation = Meta::new(&policy).generation();
         if policy["status"]["observedGeneration"] == generation {
             return Ok(plan);
         }

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{
     PersistentVolumeClaim, Pod, ResourceQuota, ResourceQuotaStatus, Service,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
-use kontiki_apimachinery::pod::totals::{Amounts, add, amounts};
+use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_QUOTAS, SERVICES};
 use kontiki_policy::quota;
@@ -93,7 +93,7 @@ fn recount(plan: &mut Plan, view: &View<'_>, quota: &Stored<ResourceQuota>) -> R
         hard: Some(hard.unwrap_or_default()),
     };
     let is_new = !is_settled(quota);
-    if is_new || amounts(status.used.as_ref()) != quota::used(quota) {
+    if is_new || parse_list(status.used.as_ref()) != quota::used(quota) {
         plan.set_status(&quota.object, &status);
     }
     Ok(is_new)
@@ -104,7 +104,7 @@ fn is_settled(quota: &ResourceQuota) -> bool {
     let desired = quota.spec.as_ref().and_then(|spec| spec.hard.as_ref());
     let (hard, used) = (quota::hard(quota), quota::used(quota));
     let is_known = quota.status.as_ref().is_some_and(|it| it.hard.is_some());
-    is_known && amounts(desired) == hard && hard.keys().eq(used.keys())
+    is_known && parse_list(desired) == hard && hard.keys().eq(used.keys())
 }
 
 /// Matches quotas that need a recount, including undecodable ones, so that the reconcile reports the error.
@@ -153,7 +153,7 @@ fn count(view: &View<'_>, quota: &Stored<ResourceQuota>) -> Result<Amounts, Erro
             add(&mut used, &usage);
         }
     };
-    for resource in quota::counted(names()) {
+    for resource in quota::counted_resources(names()) {
         match resource.as_str() {
             PODS => {
                 for pod in view.list::<Pod>(namespace)? {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_kinds::Kinds;
 use kontiki_kinds::discovery::group_versions;
-use kontiki_kinds::extensions::api_service::{RESOURCE, available};
+use kontiki_kinds::extensions::api_service::{RESOURCE, available_condition};
 use serde_json::{Value, json};
 
 use crate::framework::prelude::*;
@@ -96,8 +96,8 @@ fn local_api_service(
 fn mark_available(view: &View<'_>, plan: &mut Plan, object: &Object) {
     let value = object.value();
     let is_local = value["spec"]["service"].is_null();
-    let is_marked = available(&value).is_some_and(|found| found["reason"] == "Local");
-    if !is_local || is_marked || Meta::of(&value).is_deleting() {
+    let is_marked = available_condition(&value).is_some_and(|found| found["reason"] == "Local");
+    if !is_local || is_marked || Meta::new(&value).is_deleting() {
         return;
     }
     let condition = json!({
@@ -135,7 +135,7 @@ mod tests {
         assert!(metrics.is_none(), "it would conflict with the add-on's");
         let apps = snapshot.find(RESOURCE, "", "v1.apps").unwrap().value();
         assert_eq!(apps["metadata"]["labels"][AUTOMANAGED_LABEL], ON_START);
-        let condition = available(&apps).unwrap();
+        let condition = available_condition(&apps).unwrap();
         assert_eq!(
             (&condition["status"], &condition["reason"]),
             (&json!("True"), &json!("Local"))

@@ -6,7 +6,7 @@
 
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_apimachinery::time;
-use kontiki_scheme::custom::{CLEANUP_FINALIZER, DEFINITIONS, conditions_of, set_terminating};
+use kontiki_scheme::custom::{CLEANUP_FINALIZER, CRD_RESOURCE, compute_status, set_terminating};
 use serde_json::Value;
 
 use crate::framework::prelude::*;
@@ -27,7 +27,7 @@ impl Controller for CrdNaming {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![DEFINITIONS => group]
+        watches![CRD_RESOURCE => group]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -43,7 +43,7 @@ impl Controller for CrdNaming {
                 .filter(|(other, _)| *other != idx);
             let others: Vec<&Value> = others.map(|(_, value)| value).collect();
             let now = time::rfc3339(view.now_ms);
-            let status = conditions_of(&updated[idx], &others, &now);
+            let status = compute_status(&updated[idx], &others, &now);
             let conditions = Value::from(status.conditions);
             let is_same = updated[idx]["status"]["acceptedNames"] == status.accepted_names
                 && updated[idx]["status"]["conditions"] == conditions;
@@ -72,7 +72,7 @@ fn group(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn crds_in_group(view: &View<'_>, group: &str) -> Vec<(std::sync::Arc<Object>, Value)> {
-    let all = view.snapshot.list(DEFINITIONS, None, None);
+    let all = view.snapshot.list(CRD_RESOURCE, None, None);
     let own = all.filter(|object| {
         let name = object.key.name.split_once('.');
         name.is_some_and(|(_, name_group)| name_group == group)
@@ -97,12 +97,12 @@ impl Controller for CrdFinalizer {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![DEFINITIONS => own_key, "" => terminating_crd]
+        watches![CRD_RESOURCE => own_key, "" => terminating_crd]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        let Some(definition) = view.snapshot.find(DEFINITIONS, "", &key.name) else {
+        let Some(definition) = view.snapshot.find(CRD_RESOURCE, "", &key.name) else {
             return Ok(plan);
         };
         if !definition.header.deleting {
@@ -141,7 +141,7 @@ impl Controller for CrdFinalizer {
 
 /// Maps a custom resource to its CRD if that is being deleted.
 fn terminating_crd(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let Some(definition) = view.snapshot.find(DEFINITIONS, "", &object.key.resource) else {
+    let Some(definition) = view.snapshot.find(CRD_RESOURCE, "", &object.key.resource) else {
         return Vec::new();
     };
     let key = || WorkKey::for_object(&definition);

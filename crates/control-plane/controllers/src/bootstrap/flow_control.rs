@@ -9,7 +9,7 @@ use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, FlowSch
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::{FLOW_SCHEMAS, PRIORITY_LEVEL_CONFIGURATIONS};
 use kontiki_kinds::flow_control::bootstrap::{
-    AUTO_UPDATE, EXEMPT, Named, flow_schemas, priority_levels,
+    AUTO_UPDATE_ANNOTATION, EXEMPT, NamedSpec, flow_schemas, priority_levels,
 };
 use serde_json::{Value, json};
 
@@ -53,17 +53,20 @@ impl Controller for FlowControl {
     }
 }
 
-fn ensure(plan: &mut Plan, view: &View<'_>, resource: &str, (name, spec): Named) {
+fn ensure(plan: &mut Plan, view: &View<'_>, resource: &str, (name, spec): NamedSpec) {
     let Some(found) = view.snapshot.find(resource, "", name) else {
         let metadata = ObjectMeta {
             name: Some(name.into()),
-            annotations: Some(BTreeMap::from([(AUTO_UPDATE.into(), "true".into())])),
+            annotations: Some(BTreeMap::from([(
+                AUTO_UPDATE_ANNOTATION.into(),
+                "true".into(),
+            )])),
             ..ObjectMeta::default()
         };
         plan.create_value(resource, json!({"metadata": metadata, "spec": spec}));
         return;
     };
-    if Meta::of(&found.value()).annotation(AUTO_UPDATE) == Some("true") {
+    if Meta::new(&found.value()).annotation(AUTO_UPDATE_ANNOTATION) == Some("true") {
         plan.edit(&found, |value| {
             value["spec"] = desired_spec(name, spec, value)
         });

@@ -9,7 +9,7 @@ use k8s_openapi::api::discovery::v1::{
     Endpoint, EndpointConditions, EndpointPort as SlicePort, EndpointSlice,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_base::resources::{ENDPOINT_SLICES, ENDPOINTS, NAMESPACES, SERVICES};
 use kontiki_state::command::CONFIGURATION;
 
@@ -57,7 +57,7 @@ impl Controller for KubernetesService {
         match view.snapshot.find(SERVICES, NAMESPACE, NAME) {
             None => plan.create(&service(view)),
             Some(found) if !digest.is_empty() => plan.edit(&found, |value| {
-                value["metadata"]["annotations"][AUTHORITIES] = digest.as_str().into();
+                value["metadata"]["annotations"][AUTHORITIES_ANNOTATION] = digest.as_str().into();
             }),
             Some(_) => {}
         }

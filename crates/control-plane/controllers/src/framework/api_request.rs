@@ -10,8 +10,7 @@ use serde_json::Value;
 
 /// An idempotent request to the cluster's own API, which may forward it to an aggregated API server or an agent.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[deprecated = "Question=>ApiRequest later 7106"]
-pub struct Question {
+pub struct ApiRequest {
     /// Path, such as `/apis/metrics.k8s.io/v1beta1/pods`.
     pub path: String,
     /// Query parameters, not yet encoded.
@@ -29,4 +28,4 @@ pub struct ApiResponse {
 }
 
 /// The cached responses.
-pub type ApiResponses = BTreeMap<Question, ApiResponse>;
+pub type ApiResponses = BTreeMap<ApiRequest, ApiResponse>;

@@ -192,7 +192,7 @@ impl Metadata for PartialPod {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_apimachinery::volumes::claims_of;
+    use kontiki_apimachinery::volumes::pod_claim_names;
 
     use super::*;
 
@@ -235,7 +235,7 @@ mod tests {
     fn matches_the_full_pod_except_for_node_only_fields() {
         let mut whole: Pod = serde_json::from_str(POD).unwrap();
         let partial: PartialPod = serde_json::from_str(POD).unwrap();
-        assert_eq!(claims_of(&partial), ["disk", "db-tmp"]);
+        assert_eq!(pod_claim_names(&partial), ["disk", "db-tmp"]);
         let spec = whole.spec.as_mut().unwrap();
         spec.dns_policy = None;
         spec.containers[0].env = None;

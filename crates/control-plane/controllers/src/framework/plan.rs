@@ -11,7 +11,7 @@ use kontiki_state::{Key, Object, Revision};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::Question;
+use crate::ApiRequest;
 use crate::framework::view::{Stored, resource_of};
 
 /// The label and its value for objects that are created if missing but never updated (as in Kubernetes' addon manager).
@@ -49,8 +49,7 @@ pub enum Write {
         /// With `Background`, an `orphan` or `foregroundDeletion` finalizer that the object already has takes precedence.
         propagation: Propagation,
         /// A finalizer to remove in the same write.
-        #[deprecated = "releases=>removes_finalizer later 7105"]
-        releases: Option<&'static str>,
+        removes_finalizer: Option<&'static str>,
     },
 }
 
@@ -143,7 +142,7 @@ pub struct Plan {
     pub requeue_after: Option<Duration>,
     pub events: Vec<EventRecord>,
     /// Requests to send. The key is requeued when their responses arrive.
-    pub requests: Vec<Question>,
+    pub requests: Vec<ApiRequest>,
 }
 
 impl Plan {
@@ -231,7 +230,7 @@ impl Plan {
             revision: None,
             grace_seconds: grace,
             propagation,
-            releases: None,
+            removes_finalizer: None,
         });
     }
 
@@ -243,7 +242,7 @@ impl Plan {
             revision: None,
             grace_seconds: None,
             propagation: Propagation::Background,
-            releases: Some(finalizer),
+            removes_finalizer: Some(finalizer),
         });
     }
 

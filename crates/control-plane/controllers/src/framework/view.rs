@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference,
 use k8s_openapi::jiff::Timestamp;
 use kontiki_base::resources::PODS;
 use kontiki_kinds::Kinds;
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::{Object, Snapshot};
 use serde::de::DeserializeOwned;
 
@@ -77,8 +77,8 @@ pub struct View<'a> {
 
 /// The kinds that are served at a snapshot. Unchanged CRDs are reused from `before`.
 pub fn served_kinds(before: &Kinds, snapshot: &Snapshot) -> Kinds {
-    let objects: Vec<Arc<Object>> = snapshot.list(DEFINITIONS, None, None).collect();
-    before.with(objects.iter().map(|object| {
+    let objects: Vec<Arc<Object>> = snapshot.list(CRD_RESOURCE, None, None).collect();
+    before.with_definitions(objects.iter().map(|object| {
         let read = || Some(object.value());
         (&*object.key.name, object.revision, read)
     }))

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kontiki_apimachinery::meta::{FOREGROUND, ORPHAN, remove_finalizer};
+use kontiki_apimachinery::meta::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER, remove_finalizer};
 use kontiki_base::resources::NAMESPACES;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::Key;
@@ -145,7 +145,7 @@ fn look_up(view: &View<'_>, dependent: &Object, reference: &OwnerReference) -> O
     {
         None => Owner::Dangling,
         Some(owner) if owner.header.deleting => match metadata(&owner) {
-            Ok(metadata) if has_finalizer(&metadata, FOREGROUND) => Owner::Waiting(owner),
+            Ok(metadata) if has_finalizer(&metadata, FOREGROUND_FINALIZER) => Owner::Waiting(owner),
             _ => Owner::Solid,
         },
         Some(_) => Owner::Solid,
@@ -185,7 +185,8 @@ fn collect(
     let dependents = dependents_of(view, object);
     let propagation = if num_waiting > 0 && !dependents.is_empty() {
         let waits = |it: &Arc<Object>| {
-            it.header.deleting && metadata(it).is_ok_and(|it| has_finalizer(&it, FOREGROUND))
+            it.header.deleting
+                && metadata(it).is_ok_and(|it| has_finalizer(&it, FOREGROUND_FINALIZER))
         };
         if dependents.iter().any(waits) && blocks(meta) {
             // The objects may wait for each other in a cycle. This one stops blocking its owners now, and is deleted next time.
@@ -193,9 +194,9 @@ fn collect(
             return Ok(());
         }
         Propagation::Foreground
-    } else if has_finalizer(meta, ORPHAN) {
+    } else if has_finalizer(meta, ORPHAN_FINALIZER) {
         Propagation::Orphan
-    } else if has_finalizer(meta, FOREGROUND) {
+    } else if has_finalizer(meta, FOREGROUND_FINALIZER) {
         Propagation::Foreground
     } else {
         Propagation::Background
@@ -268,17 +269,17 @@ fn finalize(
     plan: &mut Plan,
 ) -> Result<(), Error> {
     let dependents = dependents_of(view, object);
-    if has_finalizer(meta, ORPHAN) {
+    if has_finalizer(meta, ORPHAN_FINALIZER) {
         for dependent in &dependents {
             plan.edit(dependent, |value| remove_owner(value, &object.header.uid));
         }
         if dependents.is_empty() {
-            plan.edit(object, |value| remove_finalizer(value, ORPHAN));
+            plan.edit(object, |value| remove_finalizer(value, ORPHAN_FINALIZER));
         } else {
             // Released dependents no longer refer to this owner, so their changes would not trigger another reconcile.
             plan.requeue_after_ms(ORPHAN_RECHECK_MS);
         }
-    } else if has_finalizer(meta, FOREGROUND) {
+    } else if has_finalizer(meta, FOREGROUND_FINALIZER) {
         let mut blocked = false;
         for dependent in &dependents {
             let references = metadata(dependent)?.owner_references.unwrap_or_default();
@@ -290,7 +291,9 @@ fn finalize(
             }
         }
         if !blocked {
-            plan.edit(object, |value| remove_finalizer(value, FOREGROUND));
+            plan.edit(object, |value| {
+                remove_finalizer(value, FOREGROUND_FINALIZER)
+            });
         }
     }
     Ok(())

@@ -104,7 +104,7 @@ fn remaining_resources(content: &[Arc<Object>]) -> Option<String> {
 fn remaining_finalizers(content: &[Arc<Object>]) -> Option<String> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
     for object in content.iter().filter(|object| object.header.deleting) {
-        for name in Meta::of(&object.value()).finalizers() {
+        for name in Meta::new(&object.value()).finalizers() {
             *counts.entry(name.to_owned()).or_default() += 1;
         }
     }

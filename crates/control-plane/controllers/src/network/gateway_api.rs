@@ -7,7 +7,7 @@ mod resolver;
 mod status;
 
 pub use definitions::Definitions;
-pub use resolver::Around;
+pub use resolver::SnapshotResolver;
 use serde_json::{Value, json};
 pub use status::{ClassStatus, GatewayStatus, RouteStatus};
 

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressClassSpec};
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NODES};
-use kontiki_routes::ingress::{CLASS, CONTROLLER, class_of, is_ours};
+use kontiki_routes::ingress::{CLASS, CONTROLLER, class_of, is_implemented};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 use serde_json::json;
 
@@ -58,7 +58,7 @@ impl Controller for IngressAddresses {
         if class
             .transpose()?
             .flatten()
-            .is_some_and(|class| is_ours(&class))
+            .is_some_and(|class| is_implemented(&class))
         {
             let created = ingress.metadata.creation_timestamp.as_ref();
             let age_ms = view.now_ms.saturating_sub(created.map_or(0, to_ms));

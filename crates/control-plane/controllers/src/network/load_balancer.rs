@@ -15,7 +15,7 @@ use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway};
 use kontiki_routes::ingress;
 use serde_json::{Value, json};
 
-use crate::Around;
+use crate::SnapshotResolver;
 use crate::framework::nodes::is_ready;
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::SERVICE_NAME;
@@ -122,15 +122,15 @@ fn proxy_ports(view: &View<'_>) -> Ports {
     let classes = view.list_decodable::<IngressClass>(None);
     let is_ours = |name: &str| {
         let mut classes = classes.iter();
-        classes.any(|class| class.name() == name && ingress::is_ours(class))
+        classes.any(|class| class.name() == name && ingress::is_implemented(class))
     };
     let ingresses = view.list_decodable::<Ingress>(None);
     let mut ingresses = ingresses.iter().filter_map(|it| ingress::class_of(it));
     let gateways = view.snapshot.list(GATEWAYS, None, None);
     let mut gateways = gateways.filter_map(|gateway| gateway.typed::<Gateway>().ok());
-    let resolver = Around(view.snapshot);
+    let resolver = SnapshotResolver(view.snapshot);
     let is_served = ingresses.any(is_ours)
-        || gateways.any(|gateway| resolver.is_ours(&gateway.spec.gateway_class_name));
+        || gateways.any(|gateway| resolver.is_built_in_class(&gateway.spec.gateway_class_name));
     to_ports(PROXY_PORTS.into_iter().filter(|_| is_served))
 }
 

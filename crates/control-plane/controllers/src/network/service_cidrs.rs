@@ -62,7 +62,7 @@ impl Controller for ServiceCidrs {
                 remove_finalizer(value, FINALIZER);
                 return;
             }
-            let mut finalizers = Meta::of(value).finalizers();
+            let mut finalizers = Meta::new(value).finalizers();
             if !finalizers.contains(&FINALIZER) && !is_deleting {
                 finalizers.push(FINALIZER);
                 let finalizers = json!(finalizers);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_apimachinery::pod::sidecars::lasting_ports;
+use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_base::resources::PODS;
 
 use crate::framework::pods::is_finished;
@@ -131,7 +131,7 @@ fn target(port: &ServicePort, pod: &Pod) -> Option<i32> {
         Some(IntOrString::Int(number)) => Some(*number),
         Some(IntOrString::String(name)) if name.is_empty() => Some(port.port),
         Some(IntOrString::String(name)) => {
-            let mut ports = lasting_ports(pod.spec.as_ref()?);
+            let mut ports = long_running_ports(pod.spec.as_ref()?);
             let found = ports.find(|declared| {
                 declared.name.as_deref() == Some(name)
                     && declared.protocol.as_deref().unwrap_or("TCP") == protocol(port)

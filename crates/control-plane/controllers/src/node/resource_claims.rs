@@ -5,7 +5,9 @@ use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_base::resources::{PODS, RESOURCE_CLAIM_TEMPLATES};
-use kontiki_kinds::resource::devices::{Behind, CLAIMS, FINALIZER, POD_CLAIM, behind, entries};
+use kontiki_kinds::resource::devices::{
+    CLAIMS, FINALIZER, POD_CLAIM_ANNOTATION, ResolvedClaim, pod_claims, resolve_claim,
+};
 use serde_json::{Value, json};
 
 use crate::framework::ownership::controller_keys;
@@ -44,13 +46,13 @@ impl Controller for PodClaims {
         }
         let claims = view.controlled::<ResourceClaim>(pod.uid())?;
         let mut statuses: Vec<Value> = Vec::new();
-        for entry in entries(&pod) {
+        for entry in pod_claims(&pod) {
             let Some(template) = &entry.resource_claim_template_name else {
                 continue;
             };
             let own = |claim: &&Stored<ResourceClaim>| {
                 let annotations = claim.metadata.annotations.as_ref();
-                annotations.and_then(|it| it.get(POD_CLAIM)) == Some(&entry.name)
+                annotations.and_then(|it| it.get(POD_CLAIM_ANNOTATION)) == Some(&entry.name)
             };
             match claims.iter().find(own) {
                 Some(claim) => {
@@ -87,7 +89,7 @@ fn create_claim(
     };
     let metadata = found.spec.metadata.clone().unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
-    annotations.insert(POD_CLAIM.into(), entry.name.clone());
+    annotations.insert(POD_CLAIM_ANNOTATION.into(), entry.name.clone());
     let claim = ResourceClaim {
         metadata: ObjectMeta {
             generate_name: Some(base_name(pod.name(), &entry.name)),
@@ -123,7 +125,7 @@ fn is_done(pod: &Pod) -> bool {
 fn if_templated(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let pod = object.typed::<PartialPod>();
     let wants = |entry: &PodResourceClaim| entry.resource_claim_template_name.is_some();
-    let is_relevant = pod.is_ok_and(|pod| entries(&pod).iter().any(wants));
+    let is_relevant = pod.is_ok_and(|pod| pod_claims(&pod).iter().any(wants));
     is_relevant
         .then(|| WorkKey::for_object(object))
         .into_iter()
@@ -139,10 +141,10 @@ fn waiting_pods(view: &View<'_>, template: &Object) -> Vec<WorkKey> {
         let name = Some(&*template.key.name);
         let pod = pod.typed::<Pod>();
         pod.is_ok_and(|pod| {
-            let mut own = entries(&pod).iter();
+            let mut own = pod_claims(&pod).iter();
             own.any(|entry| {
                 entry.resource_claim_template_name.as_deref() == name
-                    && behind(&pod, entry) == Behind::Waiting
+                    && resolve_claim(&pod, entry) == ResolvedClaim::Pending
             })
         })
     };
@@ -213,15 +215,17 @@ fn claims_of_finished_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let Ok(pod) = object.typed::<PartialPod>() else {
         return Vec::new();
     };
-    let own = entries(&pod);
+    let own = pod_claims(&pod);
 
     if own.is_empty() || !(is_done(&pod) || view.is_gone(object)) {
         return Vec::new();
     }
-    let names = own.iter().filter_map(|entry| match behind(&pod, entry) {
-        Behind::Claim(name) => Some(name.to_owned()),
-        _ => None,
-    });
+    let names = own
+        .iter()
+        .filter_map(|entry| match resolve_claim(&pod, entry) {
+            ResolvedClaim::Claim(name) => Some(name.to_owned()),
+            _ => None,
+        });
     names
         .map(|name| WorkKey::new(object.key.namespace.clone(), name))
         .collect()

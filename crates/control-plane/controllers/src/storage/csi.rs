@@ -18,11 +18,11 @@ use k8s_openapi::api::core::v1::{
     Node, PersistentVolume, PersistentVolumeSpec, Secret, SecretReference,
 };
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSINodeDriver, VolumeAttachment};
-use kontiki_apimachinery::volumes::{LOCAL_PATH, NodeRef, driver_access_mode, is_reachable};
+use kontiki_apimachinery::volumes::{LOCAL_PATH, NodeRef, csi_access_mode, is_accessible_from};
 use kontiki_base::resources::{NODES, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS};
 use serde_json::{Map, Value, json};
 
-use crate::Question;
+use crate::ApiRequest;
 use crate::framework::nodes::is_ready;
 use crate::framework::prelude::*;
 
@@ -101,7 +101,7 @@ impl<'a> Driver<'a> {
                 name: node.name(),
                 labels: &labels,
             };
-            if is_ready(&node) && volume.is_none_or(|volume| is_reachable(volume, from)) {
+            if is_ready(&node) && volume.is_none_or(|volume| is_accessible_from(volume, from)) {
                 nodes.push((node, driver.clone()));
             }
         }
@@ -117,7 +117,7 @@ impl<'a> Driver<'a> {
         uid: &str,
         request: &Value,
     ) -> Call {
-        let api_request = Question {
+        let api_request = ApiRequest {
             path: format!("/api/v1/nodes/{node}/proxy/csi/{}/{method}", self.name),
             query: vec![("for", uid.to_owned())],
             body: Some(request.to_string()),
@@ -186,7 +186,7 @@ pub(crate) fn is_attached(view: &View<'_>, volume: &str) -> Result<bool, Error> 
 /// The CSI `VolumeCapability` of a volume.
 pub(crate) fn capability(spec: &PersistentVolumeSpec, fs_type: Option<&str>) -> Value {
     let modes = spec.access_modes.as_deref().unwrap_or_default();
-    let mut capability = json!({"access_mode": {"mode": driver_access_mode(modes)}});
+    let mut capability = json!({"access_mode": {"mode": csi_access_mode(modes)}});
     if spec.volume_mode.as_deref() == Some("Block") {
         capability["block"] = json!({});
     } else {

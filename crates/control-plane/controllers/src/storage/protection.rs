@@ -20,7 +20,7 @@ fn protect(
     finalizer: &str,
     is_used: impl FnOnce() -> Result<bool, Error>,
 ) -> Result<(), Error> {
-    let is_held = Meta::of(&object.value()).finalizers().contains(&finalizer);
+    let is_held = Meta::new(&object.value()).finalizers().contains(&finalizer);
     if is_held != object.header.deleting || (is_held && is_used()?) {
         return Ok(());
     }

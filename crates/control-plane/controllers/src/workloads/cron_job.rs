@@ -10,7 +10,7 @@ use kontiki_apimachinery::time;
 use kontiki_base::resources::{CRON_JOBS, JOBS};
 use kontiki_kinds::batch::cron;
 use kontiki_kinds::batch::cron::Schedule;
-use kontiki_kinds::batch::cron_job::RESCHEDULED;
+use kontiki_kinds::batch::cron_job::RESCHEDULED_ANNOTATION;
 use latest::latest;
 
 use crate::framework::ownership::job_to_cron_jobs;
@@ -223,7 +223,7 @@ fn run(
         .map(|seconds| seconds.saturating_mul(1000));
     let earliest = deadline_ms.map_or(since, |ms| since.max(view.now_ms.saturating_sub(ms)));
     let annotations = cron.metadata.annotations.as_ref();
-    let changed = annotations.and_then(|annotations| annotations.get(RESCHEDULED));
+    let changed = annotations.and_then(|annotations| annotations.get(RESCHEDULED_ANNOTATION));
     let changed = changed.and_then(|text| time::parse(text)).unwrap_or(0);
     let due = latest(&schedule, earliest, view.now_ms);
     let Some((scheduled, missed)) = due.filter(|(scheduled, _)| *scheduled > changed) else {
@@ -242,7 +242,7 @@ fn run(
     }
     let time = ScheduledTime {
         at_ms: scheduled,
-        written: schedule.written(scheduled).unwrap_or_default(),
+        written: schedule.format_rfc3339(scheduled).unwrap_or_default(),
     };
     start(view, cron, spec, jobs, status, plan, time);
 }

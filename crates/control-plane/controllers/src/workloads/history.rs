@@ -86,7 +86,7 @@ pub fn has_template(revision: &ControllerRevision, data: &Value, resource: &str)
 pub fn defaulted(template: &Value, resource: &str) -> Value {
     let mut object = json!({"metadata": {}, "spec": {"template": template}});
     if let Some(kind) = kontiki_kinds::by_resource(resource) {
-        kind.renew(&mut object);
+        kind.canonicalize(&mut object);
         kind.default(&mut object);
     }
     object["spec"]["template"].take()

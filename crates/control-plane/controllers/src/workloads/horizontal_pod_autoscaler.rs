@@ -25,7 +25,7 @@ use self::conditions::Conditions;
 use self::history::History;
 use self::metrics::Evaluator;
 use self::target::Target;
-use crate::Question;
+use crate::ApiRequest;
 use crate::framework::prelude::*;
 
 /// `--horizontal-pod-autoscaler-sync-period`.
@@ -99,7 +99,7 @@ impl Controller for HorizontalPodAutoscalers {
 /// The number of replicas that the target should have.
 enum Recommendation {
     /// These metrics requests must be answered first.
-    NeedsMetrics(Vec<Question>),
+    NeedsMetrics(Vec<ApiRequest>),
     /// The metrics give no result. The conditions report the cause.
     Unknown,
     /// The proposed number, and the reason for it.

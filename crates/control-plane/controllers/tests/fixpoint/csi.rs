@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
-use kontiki_controllers::Question;
+use kontiki_controllers::ApiRequest;
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -24,7 +24,7 @@ fn fake_driver(
 ) -> Calls {
     let calls = Calls::default();
     let recorded = Rc::clone(&calls);
-    world.api = Some(Box::new(move |api_request: &Question| {
+    world.api = Some(Box::new(move |api_request: &ApiRequest| {
         let request: Value = serde_json::from_str(api_request.body.as_ref().unwrap()).unwrap();
         let method = api_request.path.rsplit('/').next().unwrap();
         recorded
@@ -351,7 +351,7 @@ fn failed_provisioning_is_retried() {
     with_driver(&mut world, json!({"storage.kontiki.io/controller": "true"}));
     let is_full = Rc::new(RefCell::new(true));
     let full = Rc::clone(&is_full);
-    world.api = Some(Box::new(move |_: &Question| {
+    world.api = Some(Box::new(move |_: &ApiRequest| {
         Ok(if *full.borrow() {
             json!({"error": {"code": 8, "message": "no room"}})
         } else {

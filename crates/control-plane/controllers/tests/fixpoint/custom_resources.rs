@@ -1,6 +1,6 @@
 //! CRDs and custom resources: name conflicts, garbage collection and deletion.
 
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -24,14 +24,14 @@ pub fn widget(name: &str, namespace: &str) -> Value {
 
 fn with_widgets() -> World {
     let mut world = World::new();
-    world.create_and_settle(DEFINITIONS, definition("widgets", "Widget"));
+    world.create_and_settle(CRD_RESOURCE, definition("widgets", "Widget"));
     // One more step refreshes the served kinds.
     world.step();
     world
 }
 
 fn condition(world: &World, name: &str, kind: &str) -> Value {
-    let definition = world.get(DEFINITIONS, "", name).unwrap();
+    let definition = world.get(CRD_RESOURCE, "", name).unwrap();
     let conditions = definition["status"]["conditions"].as_array().unwrap();
     let found = conditions.iter().find(|it| it["type"] == kind);
     found.cloned().unwrap_or_default()
@@ -42,11 +42,11 @@ fn conflicting_crd_names_are_not_accepted() {
     let mut world = with_widgets();
     assert_eq!(condition(&world, WIDGETS, "Established")["status"], "True");
     let other = "gadgets.shop.example.com";
-    world.create_and_settle(DEFINITIONS, definition("gadgets", "Widget"));
+    world.create_and_settle(CRD_RESOURCE, definition("gadgets", "Widget"));
     let names = condition(&world, other, "NamesAccepted");
     assert_eq!(names["reason"], "ListKindConflict");
     assert_eq!(condition(&world, other, "Established")["status"], "False");
-    world.delete_and_settle(DEFINITIONS, "", WIDGETS);
+    world.delete_and_settle(CRD_RESOURCE, "", WIDGETS);
     assert_eq!(condition(&world, other, "Established")["status"], "True");
 }
 
@@ -80,7 +80,7 @@ fn crd_is_deleted_after_its_objects() {
     held["metadata"]["finalizers"] = json!(["example.com/wait"]);
     world.create(WIDGETS, held);
     world.create_and_settle(WIDGETS, widget("free", "default"));
-    world.delete_and_settle(DEFINITIONS, "", WIDGETS);
+    world.delete_and_settle(CRD_RESOURCE, "", WIDGETS);
     let terminating = condition(&world, WIDGETS, "Terminating");
     assert_eq!(terminating["reason"], "InstanceDeletionInProgress");
     assert!(world.get(WIDGETS, "default", "free").is_none());
@@ -91,5 +91,5 @@ fn crd_is_deleted_after_its_objects() {
             .remove("finalizers");
     });
     assert!(world.get(WIDGETS, "default", "held").is_none());
-    assert!(world.get(DEFINITIONS, "", WIDGETS).is_none());
+    assert!(world.get(CRD_RESOURCE, "", WIDGETS).is_none());
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL, gateway};
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use serde_json::{Value, json};
 
 use crate::certificates::{self, FakeSigner};
@@ -187,13 +187,13 @@ fn defaults_scenario(world: &mut World) {
 fn crd_scenario(world: &mut World) {
     const WIDGETS: &str = "widgets.shop.example.com";
     world.create(
-        DEFINITIONS,
+        CRD_RESOURCE,
         crate::custom_resources::definition("widgets", "Widget"),
     );
     world.settle();
     world.step();
     world.create_and_settle(WIDGETS, crate::custom_resources::widget("one", "default"));
-    world.delete_and_settle(DEFINITIONS, "", WIDGETS);
+    world.delete_and_settle(CRD_RESOURCE, "", WIDGETS);
 }
 
 /// One request is signed and another is denied. Both are cleaned up.

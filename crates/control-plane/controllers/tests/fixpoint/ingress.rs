@@ -2,8 +2,8 @@
 
 use kontiki_kinds::Kinds;
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL, definitions, gateway};
-use kontiki_scheme::custom::DEFINITIONS;
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::custom::CRD_RESOURCE;
+use kontiki_scheme::managed_fields::FieldManager;
 use serde_json::{Value, json};
 
 use crate::world::World;
@@ -129,7 +129,7 @@ fn load_balancers_and_ingresses_do_not_share_ports() {
 #[test]
 fn gateway_api_crds_are_valid() {
     let kinds = Kinds::built_in();
-    let kind = kinds.by_resource(DEFINITIONS).unwrap();
+    let kind = kinds.by_resource(CRD_RESOURCE).unwrap();
     for mut definition in definitions::all() {
         let name = definition["metadata"]["name"].clone();
         kind.default(&mut definition);
@@ -148,14 +148,14 @@ fn gateway_api_crds_are_valid() {
 fn applying_other_gateway_api_crds_causes_no_conflict() {
     let world = world();
     let kinds = Kinds::built_in();
-    let definition = kinds.by_resource(DEFINITIONS).unwrap();
+    let definition = kinds.by_resource(CRD_RESOURCE).unwrap();
     for mut release in definitions::all() {
         let name = release["metadata"]["name"].as_str().unwrap().to_owned();
-        let live = world.get(DEFINITIONS, "", &name).unwrap();
+        let live = world.get(CRD_RESOURCE, "", &name).unwrap();
         release["metadata"]["annotations"]["gateway.networking.k8s.io/bundle-version"] =
             "v9".into();
         release["spec"]["versions"][1]["deprecated"] = true.into();
-        let owner = Writer::new(definition, "kubectl", "2026-01-01T00:00:00Z");
+        let owner = FieldManager::new(definition, "kubectl", "2026-01-01T00:00:00Z");
         let applied = owner.apply(Some(&live), &release, false);
         let applied = applied.expect("the definitions have no owner");
         assert_eq!(applied["spec"]["versions"][1]["deprecated"], true, "{name}");

@@ -1,7 +1,7 @@
 //! Jobs and CronJobs.
 
 use kontiki_apimachinery::time::rfc3339;
-use kontiki_kinds::batch::cron_job::RESCHEDULED;
+use kontiki_kinds::batch::cron_job::RESCHEDULED_ANNOTATION;
 use serde_json::{Value, json};
 
 use crate::world::{World, template};
@@ -103,7 +103,7 @@ fn changed_schedule_does_not_run_past_times() {
         world.edit_and_settle("cronjobs.batch", "default", "sum", |cron| {
             cron["spec"]["schedule"] = json!(schedule);
             // The API server sets this annotation when the schedule changes.
-            cron["metadata"]["annotations"] = json!({ RESCHEDULED: now });
+            cron["metadata"]["annotations"] = json!({ RESCHEDULED_ANNOTATION: now });
         });
     };
     reschedule(&mut world, "0 0 1 1 *");

@@ -1,7 +1,7 @@
 //! Managed fields of what controllers write.
 
 use kontiki_kinds::by_resource;
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::managed_fields::FieldManager;
 use serde_json::{Value, json};
 
 use crate::world::deployment;
@@ -91,7 +91,7 @@ fn applying_a_controller_managed_field_conflicts() {
         "metadata": {"name": set["metadata"]["name"], "namespace": "default"},
         "spec": {"replicas": 7}});
     let kind = by_resource("replicasets.apps").unwrap();
-    let writer = Writer::new(kind, "me", "2026-01-01T00:00:00Z");
+    let writer = FieldManager::new(kind, "me", "2026-01-01T00:00:00Z");
     let refused = writer.apply(Some(&set), &config, false).unwrap_err();
     assert_eq!(
         refused.message,

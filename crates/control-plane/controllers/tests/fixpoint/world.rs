@@ -12,14 +12,14 @@ use kontiki_base::random::SeededRandom;
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
-    ApiResponse, ApiResponses, CONTROLLERS, Error, Plan, Propagation, Question, Settings, View,
+    ApiRequest, ApiResponse, ApiResponses, CONTROLLERS, Error, Plan, Propagation, Settings, View,
     Write, served_kinds,
 };
 use kontiki_kinds::{Kinds, by_resource};
 use kontiki_registry::testing::{fixture_writer, ready, update_op};
 use kontiki_registry::{Actor, Admission, Attributes, Component, Operation, Registry};
 use kontiki_state::{
-    Command, Key, Object, Op, OpResult, Origin, Precondition, Proposal, Snapshot, State,
+    Command, Key, Object, Op, OpResult, Precondition, Proposal, Snapshot, State, StatePosition,
 };
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ use crate::work_queue::{WorkItem, WorkQueue, all_keys};
 /// An invariant of every state.
 pub type Check = Box<dyn Fn(&Snapshot)>;
 /// Answers the API requests of controllers.
-pub type Api = Box<dyn Fn(&Question) -> Result<Value, String>>;
+pub type Api = Box<dyn Fn(&ApiRequest) -> Result<Value, String>>;
 
 pub struct World {
     pub state: State,
@@ -103,10 +103,10 @@ impl World {
     /// A copy of this world that continues with the same random numbers.
     pub fn fork(&self) -> Self {
         let snapshot = self.snapshot();
-        let origin = Origin {
+        let origin = StatePosition {
             revision: snapshot.revision(),
             index: snapshot.index(),
-            ..Origin::default()
+            ..StatePosition::default()
         };
         let objects = snapshot.objects();
         let objects = objects.map(|object| Object::decode(&object.encode()).unwrap());
@@ -191,7 +191,7 @@ impl World {
         }
         let mut proposal = Proposal::batch(committed.ops);
         proposal.atomic = atomic;
-        proposal.admissible().unwrap();
+        proposal.check_limits().unwrap();
         self.apply(proposal) && is_complete
     }
 
@@ -255,7 +255,7 @@ impl World {
             revision: None,
             grace_seconds: None,
             propagation,
-            releases: None,
+            removes_finalizer: None,
         };
         self.commit(vec![write], false);
     }
@@ -418,7 +418,7 @@ impl World {
         self.queue.next_ms()
     }
 
-    fn respond(&mut self, api_request: Question) {
+    fn respond(&mut self, api_request: ApiRequest) {
         let not_found = || Err("the server could not find the requested resource".to_owned());
         let body = self
             .api

@@ -139,7 +139,7 @@ fn shared_json(object: &Object) -> Bytes {
     if is_node(object) {
         route_json(object)
     } else {
-        object.lean_json()
+        object.json_without_managed_fields()
     }
 }
 

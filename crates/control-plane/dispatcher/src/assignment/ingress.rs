@@ -16,7 +16,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_base::limits;
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, SECRETS};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_controllers::Around;
+use kontiki_controllers::SnapshotResolver;
 use kontiki_proto::node::AssignmentChange;
 use kontiki_routes::{
     CERTIFICATES, Certificate, Host, NODE_LABEL, ROUTES, created, gateway, ingress,
@@ -152,7 +152,7 @@ fn compute(snapshot: &Snapshot) -> (Assignments, BTreeSet<Key>) {
 }
 
 fn add_ingresses(snapshot: &Snapshot, objects: &mut Assignments, secrets: &mut Secrets) {
-    let is_ours = |class: Arc<IngressClass>| ingress::is_ours(&class);
+    let is_ours = |class: Arc<IngressClass>| ingress::is_implemented(&class);
     let ours: BTreeSet<Arc<str>> = snapshot
         .list(INGRESS_CLASSES, None, None)
         .filter(|class| class.typed().is_ok_and(is_ours))
@@ -176,12 +176,12 @@ fn add_ingresses(snapshot: &Snapshot, objects: &mut Assignments, secrets: &mut S
 }
 
 fn add_gateways(snapshot: &Snapshot, objects: &mut Assignments, secrets: &mut Secrets) {
-    let resolver = Around(snapshot);
+    let resolver = SnapshotResolver(snapshot);
     for object in snapshot.list(gateway::GATEWAYS, None, None) {
         let Ok(parsed) = object.typed::<gateway::Gateway>() else {
             continue;
         };
-        if !resolver.is_ours(&parsed.spec.gateway_class_name) {
+        if !resolver.is_built_in_class(&parsed.spec.gateway_class_name) {
             continue;
         }
         let name = format!("Gateway/{}", object.key.name);

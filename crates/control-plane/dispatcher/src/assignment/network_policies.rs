@@ -15,7 +15,7 @@ use k8s_openapi::api::networking::v1::{
     NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
 };
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_apimachinery::network_policy::{Peers, Policy, Port, RESOURCE, Rule, To};
+use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, RESOURCE, Rule};
 use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, PODS};
@@ -158,8 +158,8 @@ impl Resolver<'_> {
             let number = |number: &i32| u16::try_from(*number).unwrap_or(0);
             let protocol = port.protocol.clone().unwrap_or_else(|| "TCP".to_owned());
             let to = match &port.port {
-                None => To::Any,
-                Some(IntOrString::Int(first)) => To::Range(
+                None => PortNumbers::Any,
+                Some(IntOrString::Int(first)) => PortNumbers::Range(
                     number(first),
                     number(port.end_port.as_ref().unwrap_or(first)),
                 ),
@@ -172,9 +172,9 @@ impl Resolver<'_> {
                     let mut named: Vec<_> = pods.into_iter().filter_map(endpoint).collect();
                     named.sort();
                     named.dedup();
-                    To::At(named)
+                    PortNumbers::At(named)
                 }
-                Some(IntOrString::String(name)) => To::Named(name.clone()),
+                Some(IntOrString::String(name)) => PortNumbers::Named(name.clone()),
             };
             Port { protocol, to }
         };
@@ -246,10 +246,11 @@ impl PodEndpoint {
 
 fn address(pod: &Object) -> Arc<PodEndpoint> {
     let Ok(address) = pod.project(|object| {
-        let pod: Pod = serde_json::from_slice(&object.lean_json()).unwrap_or_else(|error| {
-            tracing::warn!(pod = %object.key, %error, "network policies skip a malformed pod");
-            Pod::default()
-        });
+        let pod: Pod = serde_json::from_slice(&object.json_without_managed_fields())
+            .unwrap_or_else(|error| {
+                tracing::warn!(pod = %object.key, %error, "network policies skip a malformed pod");
+                Pod::default()
+            });
         let is_terminal = pod.phase().is_terminal();
         let (spec, status) = (pod.spec.unwrap_or_default(), pod.status.unwrap_or_default());
         let ip = status

@@ -5,10 +5,10 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, Pod, Volume};
-use kontiki_apimachinery::volumes::claims_of;
+use kontiki_apimachinery::volumes::pod_claim_names;
 use kontiki_base::resources::{CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, SECRETS};
 use kontiki_kinds::resource::devices;
-use kontiki_kinds::resource::devices::{Behind, behind, entries};
+use kontiki_kinds::resource::devices::{ResolvedClaim, pod_claims, resolve_claim};
 use kontiki_state::{Key, Object, Revision};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -100,11 +100,11 @@ struct Collector {
 
 impl Collector {
     fn pod(&mut self, pod: &Pod) {
-        for name in claims_of(pod) {
+        for name in pod_claim_names(pod) {
             self.add(PERSISTENT_VOLUME_CLAIMS, &name);
         }
-        for entry in entries(pod) {
-            if let Behind::Claim(name) = behind(pod, entry) {
+        for entry in pod_claims(pod) {
+            if let ResolvedClaim::Claim(name) = resolve_claim(pod, entry) {
                 self.add(devices::CLAIMS, name);
             }
         }

@@ -51,7 +51,7 @@ pub(crate) async fn admit(replica: &ReplicaState, node: &str, machine: &str) -> 
     let Err(refusal) = check(&replica.snapshot(), node, machine) else {
         return Ok(());
     };
-    let Ok(permit) = replica.tunnels.limiter.take(None) else {
+    let Ok(permit) = replica.tunnels.limiter.try_acquire(None) else {
         return Err(Status::resource_exhausted(
             "this replica has reached its tunnel limit; try another one",
         ));

@@ -19,7 +19,7 @@ impl NodeTunnel for Dispatcher {
         user: Option<&str>,
         request: NodeRequest,
     ) -> BoxFuture<'static, Result<Tunnel, Status>> {
-        let permit = self.replica.tunnels.limiter.take(user);
+        let permit = self.replica.tunnels.limiter.try_acquire(user);
         let (replica, node) = (Arc::clone(&self.replica), node.to_owned());
         let request = request_to_wire(request);
         Box::pin(async move { tunnel::open(&replica, &node, permit?, request).await })
@@ -31,7 +31,7 @@ impl NodeTunnel for Dispatcher {
         user: Option<&str>,
         request: LogRequest,
     ) -> BoxFuture<'static, Result<LogStream, Status>> {
-        let permit = self.replica.tunnels.limiter.take(user);
+        let permit = self.replica.tunnels.limiter.try_acquire(user);
         let (replica, node) = (Arc::clone(&self.replica), node.to_owned());
         Box::pin(async move {
             let request = Open::Log(log_to_wire(&request, replica.now_unix_ms())?);

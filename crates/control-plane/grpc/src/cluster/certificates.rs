@@ -8,7 +8,7 @@ use std::time::Duration;
 use axum::body::Bytes;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
-use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::Consensus;
@@ -96,7 +96,7 @@ struct CaDigest(String);
 /// The digest of the CAs that a node last reported.
 fn ca_digest(node: &Object) -> String {
     let Ok(digest) = node.project(|node| {
-        let digest = &node.value()["metadata"]["annotations"][AUTHORITIES];
+        let digest = &node.value()["metadata"]["annotations"][AUTHORITIES_ANNOTATION];
         Ok::<_, Infallible>(CaDigest(digest.as_str().unwrap_or_default().to_owned()))
     });
     digest.0.clone()

@@ -7,7 +7,7 @@ use axum::body::Bytes;
 use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use kontiki_base::status::{Reason, Status};
-use kontiki_consensus::{Consensus, Encryption, KeyId, KeyInfo, Tally};
+use kontiki_consensus::{Consensus, EncryptionStatus, KeyId, KeyInfo, KeyUsage};
 use kontiki_proto::cluster as proto;
 use kontiki_replication::{CallError, CallHandler, CallStream, ProposeError, ReplicaId};
 use prost::Message as _;
@@ -54,13 +54,14 @@ pub(super) async fn status(consensus: &Consensus) -> proto::GetEncryptionRespons
     });
     proto::GetEncryptionResponse {
         replicas: join_all(replicas).await,
-        rotation: consensus.wanted_rotation(),
+        rotation: consensus.requested_rotation(),
     }
 }
 
-fn to_proto(replica_id: ReplicaId, encryption: Encryption) -> proto::ReplicaEncryption {
+fn to_proto(replica_id: ReplicaId, encryption: EncryptionStatus) -> proto::ReplicaEncryption {
     let active_key = encryption.keys.first().map(|key| key.id);
-    let count = |tally: &Tally, key: KeyId| tally.sealed.get(&key).copied().unwrap_or_default();
+    let count =
+        |tally: &KeyUsage, key: KeyId| tally.encrypted.get(&key).copied().unwrap_or_default();
     let key = |key: &KeyInfo| proto::EncryptionKey {
         id: key.id.to_string(),
         created_unix_ms: i64::try_from(key.created_unix_ms).unwrap_or(i64::MAX),
@@ -72,7 +73,7 @@ fn to_proto(replica_id: ReplicaId, encryption: Encryption) -> proto::ReplicaEncr
         replica_id,
         error: String::new(),
         rotation: encryption.rotation,
-        settled: encryption.settled,
+        settled: encryption.is_migrated,
         keys: encryption.keys.iter().map(key).collect(),
         n_plain_objects: encryption.objects.plain,
         resources: encryption.resources,

@@ -8,7 +8,7 @@ use futures::StreamExt as _;
 use futures::future::{BoxFuture, join_all};
 use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::authn::PeerCert;
-use kontiki_apiserver::revocation::{Changes, RESOURCE, Record, Revoked};
+use kontiki_apiserver::authn::revocation::{Changes, RESOURCE, Record, Revoked};
 use kontiki_base::limits::UPDATE_RETRIES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::Consensus;

@@ -90,7 +90,7 @@ mod tests {
 
     #[test]
     fn repeated_failures_throttle_only_that_address() {
-        let clock = ManualClock::at(1_000_000);
+        let clock = ManualClock::new(1_000_000);
         let failures = FailureLimiter::new(clock.clone());
         let (one, other) = (peer("10.0.0.1:1"), peer("10.0.0.2:1"));
         for _ in 0..MAX_FAILURES {
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn ipv6_prefix_shares_one_count_and_the_table_is_bounded() {
-        let failures = FailureLimiter::new(ManualClock::at(0));
+        let failures = FailureLimiter::new(ManualClock::new(0));
         for idx in 0..MAX_FAILURES {
             failures.record(peer(&format!("[2001:db8::{idx}]:1")));
         }

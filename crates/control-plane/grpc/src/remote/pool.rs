@@ -7,7 +7,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use kontiki_base::limits::{GATEWAY_CONNECTIONS, STREAMS_PER_CONNECTION};
 use kontiki_base::status::Status;
-use kontiki_failover::{ReplicaPicker, describe};
+use kontiki_failover::{ReplicaPicker, root_cause};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint};
@@ -126,11 +126,11 @@ pub(super) async fn dial(endpoint: String, identity: Arc<Identity>) -> Result<Ch
         .domain_name(SERVER_NAME);
     let endpoint = Endpoint::from_shared(format!("https://{endpoint}"))
         .and_then(|endpoint| endpoint.tls_config(tls))
-        .map_err(|error| describe(&error))?;
+        .map_err(|error| root_cause(&error))?;
     configure(endpoint)
         .connect()
         .await
-        .map_err(|error| describe(&error))
+        .map_err(|error| root_cause(&error))
 }
 
 fn configure(endpoint: Endpoint) -> Endpoint {

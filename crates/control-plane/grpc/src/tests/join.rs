@@ -12,8 +12,8 @@ use kontiki_proto::cluster::join_service_server::JoinService as _;
 use serde_json::{Value, json};
 
 use crate::join::{
-    ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, ServerIdentity,
-    Service, TokenInfo,
+    CertificateRenewal, ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Role,
+    ServerIdentity, Service, TokenInfo,
 };
 
 /// Accepts a single node token.
@@ -62,7 +62,7 @@ impl JoinAuthority for FakeAuthority {
         rejected()
     }
 
-    fn renew(&self, _: Renew) -> BoxFuture<'_, Result<ClientIdentity, Status>> {
+    fn renew(&self, _: CertificateRenewal) -> BoxFuture<'_, Result<ClientIdentity, Status>> {
         rejected()
     }
 
@@ -78,11 +78,11 @@ impl JoinAuthority for FakeAuthority {
         rejected()
     }
 
-    fn connections(&self) -> kontiki_apiserver::revocation::OpenConnections {
+    fn connections(&self) -> kontiki_apiserver::authn::revocation::OpenConnections {
         Default::default()
     }
 
-    fn is_client(&self, _: &[u8]) -> bool {
+    fn is_trusted_client(&self, _: &[u8]) -> bool {
         true
     }
 

@@ -7,8 +7,8 @@ use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
 use kontiki_kinds::core::pod;
 use kontiki_scheme::kind::Subresource;
-use kontiki_scheme::managed_fields::Writer;
-use kontiki_state::{Members, Object, Op, Precondition};
+use kontiki_scheme::managed_fields::FieldManager;
+use kontiki_state::{JsonMembers, Object, Op, Precondition};
 use serde_json::{Map, Value, json};
 
 use super::{Component, attributes};
@@ -54,8 +54,8 @@ impl Component {
         merge: impl FnOnce(&Value) -> Option<Value>,
     ) -> Result<Vec<Op>, Status> {
         let bytes = stored.bytes();
-        let members = Members::of(&bytes).map_err(malformed)?;
-        let old = members.without("spec").map_err(malformed)?;
+        let members = JsonMembers::parse(&bytes).map_err(malformed)?;
+        let old = members.value_without("spec").map_err(malformed)?;
         let Some(status) = merge(&old["status"]) else {
             return Ok(Vec::new());
         };
@@ -89,8 +89,8 @@ impl Component {
             return self.update(&pod::KIND, stored, whole, STATUS).await;
         }
         let now = self.registry.timestamp();
-        Writer::new(&pod::KIND, self.actor.field_manager(), &now)
-            .to(STATUS)
+        FieldManager::new(&pod::KIND, self.actor.field_manager(), &now)
+            .with_subresource(STATUS)
             .update(Some(&old), &mut new);
         Ok(encode_status(stored, members, &new)?.update(stored.revision))
     }
@@ -108,11 +108,11 @@ impl Component {
             &stored.key,
         );
         let bytes = stored.bytes();
-        let metadata = Members::of(&bytes)
+        let metadata = JsonMembers::parse(&bytes)
             .and_then(|members| members.value("metadata"))
             .map_err(malformed)?;
         let partial = Value::Object(Map::from_iter([("metadata".to_owned(), metadata)]));
-        if self.admission.handles(&write) || !Meta::of(&partial).finalizers().is_empty() {
+        if self.admission.handles(&write) || !Meta::new(&partial).finalizers().is_empty() {
             let end_grace = |pod: &mut Value| {
                 drop(metadata_mut(pod).insert("deletionGracePeriodSeconds".into(), 0.into()))
             };
@@ -128,7 +128,7 @@ impl Component {
 /// Encodes a pod with the metadata and status of `new`. Of the metadata, only the managed fields may have changed.
 fn encode_status(
     stored: &Object,
-    mut members: Members<'_>,
+    mut members: JsonMembers<'_>,
     new: &Value,
 ) -> Result<Encoded, Status> {
     for field in ["metadata", "status"] {

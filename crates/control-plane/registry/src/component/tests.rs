@@ -13,7 +13,7 @@ impl Cluster {
     /// A store with the namespace `default` and one pod, which is not validated.
     fn with_pod(mut pod: Value) -> Self {
         pod::KIND.default(&mut pod);
-        Writer::new(&pod::KIND, "kubectl", "2026-01-01T00:00:00Z").update(None, &mut pod);
+        FieldManager::new(&pod::KIND, "kubectl", "2026-01-01T00:00:00Z").update(None, &mut pod);
         let mut cluster = Self(State::new());
         cluster.apply(vec![
             create_op(&namespace::KIND, json!({"metadata": {"name": "default"}})),

@@ -170,7 +170,7 @@ impl<'a> Allocator<'a> {
 
     /// The operations that claim the addresses that are only in `after`, and release those that are only in `before`.
     pub(super) fn into_claims(self, before: &Allocations, after: &Allocations) -> Vec<Op> {
-        let meta = Meta::of(&self.service);
+        let meta = Meta::new(&self.service);
         let (uid, owner) = (meta.uid(), format!("{}/{}", meta.namespace(), meta.name()));
         let named = |allocations: &Allocations| -> BTreeSet<(&'static str, String)> {
             let ips = allocations

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kontiki_apiserver::ApiServer;
-use kontiki_apiserver::aggregation::{Delegation, Description};
+use kontiki_apiserver::extensions::aggregation::{Delegation, OpenApiDocument};
 use serde_json::{Value, json};
 
 /// The groups that only aggregated servers provide, each with its versions, in order.
@@ -46,9 +46,9 @@ pub fn group(api: &ApiServer, path: &str) -> Option<Value> {
 }
 
 /// The OpenAPI v3 document, if `path` names a group version of an aggregated server.
-pub fn openapi_spec(api: &ApiServer, path: &str) -> Option<Arc<Description>> {
+pub fn openapi_spec(api: &ApiServer, path: &str) -> Option<Arc<OpenApiDocument>> {
     let (group, version) = path.strip_prefix("/openapi/v3/apis/")?.split_once('/')?;
-    api.descriptions()
+    api.openapi_documents()
         .into_iter()
         .find(|spec| spec.group == group && spec.version == version.trim_end_matches('/'))
 }
@@ -84,7 +84,7 @@ pub fn extend_discovery_list(api: &ApiServer, document: impl Fn() -> Value) -> O
 
 fn item(api: &ApiServer, group: &str, versions: &[Delegation]) -> Value {
     let versions = versions.iter().map(|delegation| {
-        let list = api.discovered(delegation);
+        let list = api.resource_list(delegation);
         let is_current = delegation.is_available && list.is_some();
         let resources = list.map(|list| resources(group, &delegation.version, &list));
         json!({

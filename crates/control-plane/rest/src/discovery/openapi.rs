@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use http::header::{CACHE_CONTROL, HeaderValue, LOCATION};
 use http::{HeaderMap, StatusCode};
-use kontiki_apiserver::aggregation::Description;
+use kontiki_apiserver::extensions::aggregation::OpenApiDocument;
 use kontiki_base::status::Status;
 use kontiki_kinds::Kinds;
 use kontiki_kinds::discovery::{group_versions, kinds_of};
@@ -54,7 +54,7 @@ impl OpenApi {
     pub fn index(
         &self,
         kinds: &Kinds,
-        aggregated: &[Arc<Description>],
+        aggregated: &[Arc<OpenApiDocument>],
         headers: &HeaderMap,
     ) -> Result<Response, Status> {
         let mut paths = Map::new();
@@ -100,7 +100,7 @@ impl OpenApi {
 }
 
 /// Serves the document of an aggregated API server.
-pub fn serve_aggregated(spec: &Description, headers: &HeaderMap, query: &Query) -> Response {
+pub fn serve_aggregated(spec: &OpenApiDocument, headers: &HeaderMap, query: &Query) -> Response {
     let path = path_of(&spec.group, &spec.version);
     serve_document(&spec.json, &spec.hash, &path, headers, query)
 }
@@ -145,7 +145,7 @@ fn build_document(
             .kinds
             .iter()
             .zip(current_kinds())
-            .all(|(a, b)| a.is_same(b))
+            .all(|(a, b)| a.ptr_eq(b))
     {
         return Arc::clone(previous);
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
 use http::HeaderMap;
-use kontiki_apiserver::aggregation::Description;
+use kontiki_apiserver::extensions::aggregation::OpenApiDocument;
 use kontiki_kinds::Kinds;
 use kontiki_kinds::discovery::group_versions;
 use serde_json::{Map, Value, json};
@@ -39,7 +39,7 @@ struct Encodings {
 }
 
 impl OpenApiV2 {
-    fn encodings(&self, kinds: &Kinds, aggregated: &[Arc<Description>]) -> Arc<Encodings> {
+    fn encodings(&self, kinds: &Kinds, aggregated: &[Arc<OpenApiDocument>]) -> Arc<Encodings> {
         let hashes: Vec<String> = aggregated.iter().map(|spec| spec.hash.clone()).collect();
         let mut cache = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cache) = &*cache
@@ -74,7 +74,7 @@ impl OpenApiV2 {
     pub fn serve(
         &self,
         kinds: &Kinds,
-        aggregated: &[Arc<Description>],
+        aggregated: &[Arc<OpenApiDocument>],
         headers: &HeaderMap,
     ) -> Response {
         let encodings = self.encodings(kinds, aggregated);
@@ -92,7 +92,7 @@ impl OpenApiV2 {
 }
 
 /// Parses the document of an aggregated server, and drops the paths outside of its group version.
-fn parse_aggregated(spec: &Description) -> Option<Value> {
+fn parse_aggregated(spec: &OpenApiDocument) -> Option<Value> {
     let mut document: Value = serde_json::from_slice(&spec.json)
     .inspect_err(|error| tracing::warn!(group = %spec.group, %error, "skipping a malformed OpenAPI document"))
     .ok()?;

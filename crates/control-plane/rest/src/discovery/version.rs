@@ -10,8 +10,7 @@ use crate::routing::query::Query;
 
 /// Version control information about this binary.
 #[derive(Debug, Clone, Copy, Default)]
-#[deprecated = "Build=>BuildInfo later 7007"]
-pub struct Build {
+pub struct BuildInfo {
     /// The commit hash, or empty if the binary was built outside of a repository.
     pub commit: &'static str,
     /// `clean`, `dirty`, or empty if unknown.
@@ -20,7 +19,7 @@ pub struct Build {
     pub date: &'static str,
 }
 
-pub fn serve(build: Build, headers: &HeaderMap, query: &Query) -> Result<Response, Status> {
+pub fn serve(build: BuildInfo, headers: &HeaderMap, query: &Query) -> Result<Response, Status> {
     let encoding = Encoding::new(headers, accept::negotiate_plain(headers)?, query.pretty());
     let architecture = match std::env::consts::ARCH {
         "x86_64" => "amd64",

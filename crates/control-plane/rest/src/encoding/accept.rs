@@ -56,7 +56,7 @@ pub enum EndpointType {
 
 impl EndpointType {
     pub fn for_type(api_version: &str, kind: &str) -> Self {
-        if protobuf::knows(api_version, kind) {
+        if protobuf::supports(api_version, kind) {
             Self::BuiltIn
         } else {
             Self::Custom

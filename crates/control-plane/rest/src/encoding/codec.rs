@@ -48,7 +48,7 @@ impl BodyFormat {
         match media_type(headers) {
             "" | "application/json" | "*/*" => Ok(Self::Json),
             "application/yaml" => Ok(Self::Yaml),
-            protobuf::MEDIA_TYPE if protobuf::knows(expected.api_version, expected.kind) => {
+            protobuf::MEDIA_TYPE if protobuf::supports(expected.api_version, expected.kind) => {
                 Ok(Self::Protobuf)
             }
             _ => Err(unsupported_media_type(&expected.accepted())),
@@ -101,7 +101,7 @@ pub fn unsupported_media_type(accepted: &str) -> Status {
 /// Upstream's error for malformed protobuf. It names the object's type if that was decoded, and quotes the first bytes otherwise.
 fn protobuf_decode_error(error: &protobuf::Error, expected: &str, bytes: &[u8]) -> Status {
     const QUOTED_BYTES: usize = 30;
-    Status::bad_request(match &error.told {
+    Status::bad_request(match &error.type_meta {
         Some((api_version, kind)) => {
             let version = api_version.rsplit('/').next().unwrap_or_default();
             format!("{kind} in version \"{version}\" cannot be handled as a {expected}: {error}")

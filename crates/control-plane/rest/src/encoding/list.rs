@@ -12,7 +12,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use futures::stream;
 use http::StatusCode;
-use kontiki_apiserver::{Page, Walk};
+use kontiki_apiserver::{LazyItems, Page};
 use kontiki_base::status::Status;
 use serde_json::{Value, json};
 
@@ -60,7 +60,7 @@ pub fn to_json_within(page: &Page, transformer: Transformer, max_bytes: usize) -
 /// The stored size of a page's objects. Stops counting above `limit`, so that a long list starts without delay.
 fn stored_size(page: &Page, limit: usize) -> usize {
     let mut n_bytes = 0;
-    for object in page.items.walk() {
+    for object in page.items.iter_lazy() {
         n_bytes += object.size_bytes();
         if n_bytes > limit {
             break;
@@ -118,7 +118,7 @@ fn body(chunks: impl Iterator<Item = Result<Vec<u8>, Status>> + Send + 'static) 
 /// Encodes a list as JSON, one chunk at a time.
 struct Chunks {
     head: Option<Vec<u8>>,
-    items: Walk,
+    items: LazyItems,
     transformer: Transformer,
     is_first: bool,
     is_done: bool,
@@ -128,7 +128,7 @@ impl Chunks {
     fn new(page: Page, transformer: Transformer) -> Self {
         let mut head = Vec::new();
         transformer.write_list_head(&metadata(&page), &mut head);
-        let items = page.items.walk();
+        let items = page.items.iter_lazy();
         Self {
             head: Some(head),
             items,

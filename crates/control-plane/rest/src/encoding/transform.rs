@@ -2,7 +2,7 @@
 //!
 //! Where possible, the stored bytes are copied without decoding them.
 
-use kontiki_apiserver::shown_item;
+use kontiki_apiserver::convert_item;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use kontiki_scheme::table::{IncludeObject, column_definitions};
@@ -86,7 +86,7 @@ impl Transformer {
 
     /// Appends one item of a list.
     pub fn write_item(&self, object: &Object, out: &mut Vec<u8>) {
-        let shown = shown_item(&self.kind, object);
+        let shown = convert_item(&self.kind, object);
         let object = shown.as_deref().unwrap_or(object);
         match self.transform {
             accept::Transform::Object => {

@@ -228,7 +228,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// Appends a length-prefixed `WatchEvent` message.
 fn write_frame(kind: &str, object: &[u8], out: &mut Vec<u8>) {
-    let event = protobuf::event(kind, object);
+    let event = protobuf::watch_event(kind, object);
     // The cast is lossless, because the store limits the size of objects.
     out.extend_from_slice(&(event.len() as u32).to_be_bytes());
     out.extend_from_slice(&event);

@@ -7,8 +7,8 @@ use axum::extract::Request;
 use http::StatusCode;
 use http::header::{AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue, LOCATION};
 use http_body_util::BodyExt as _;
-use kontiki_apiserver::aggregation::Delegation;
-use kontiki_apiserver::outbound::Body;
+use kontiki_apiserver::extensions::aggregation::Delegation;
+use kontiki_apiserver::extensions::outbound::Body;
 use kontiki_apiserver::{Context, User};
 use kontiki_base::status::Status;
 

@@ -7,7 +7,7 @@ use axum::extract::ConnectInfo;
 use futures::StreamExt as _;
 use http::header::{AUTHORIZATION, HeaderValue, USER_AGENT};
 use http::request::Parts;
-use kontiki_apiserver::audit::{About, Received, Trail, source_ips};
+use kontiki_apiserver::audit::{AuditAttributes, AuditContext, ReceivedRequest, source_ips};
 use kontiki_apiserver::{Context, User};
 use kontiki_base::status::Status;
 
@@ -22,7 +22,7 @@ pub fn begin(
     parts: &Parts,
     parsed: &ParsedRequest,
     context: &mut Context,
-) -> Option<Trail> {
+) -> Option<AuditContext> {
     let auditor = state.api.options().auditor.as_ref()?;
     let received = received(id, parts, Some(context.user.clone()));
     let trail = auditor.begin(received, &request_attributes(parts, parsed));
@@ -47,11 +47,11 @@ pub fn authentication_failed(
         "Authentication failed, no credentials provided"
     };
     let trail = auditor.begin_unknown(received(id, parts, None));
-    trail.refused(|| request_attributes(parts, parsed), status, message);
+    trail.record_unauthenticated(|| request_attributes(parts, parsed), status, message);
 }
 
 /// Completes the record. For a long-running request this happens when the response body ends.
-pub fn finish(trail: Option<Trail>, response: Response, is_long_running: bool) -> Response {
+pub fn finish(trail: Option<AuditContext>, response: Response, is_long_running: bool) -> Response {
     let Some(trail) = trail else {
         return response;
     };
@@ -61,7 +61,7 @@ pub fn finish(trail: Option<Trail>, response: Response, is_long_running: bool) -
         trail.complete(code, failure);
         return response;
     }
-    trail.started(code);
+    trail.response_started(code);
     // The record is completed when the body is dropped.
     response.map(|body| {
         Body::from_stream(body.into_data_stream().map(move |chunk| {
@@ -71,18 +71,18 @@ pub fn finish(trail: Option<Trail>, response: Response, is_long_running: bool) -
     })
 }
 
-fn request_attributes(parts: &Parts, parsed: &ParsedRequest) -> About {
-    About {
+fn request_attributes(parts: &Parts, parsed: &ParsedRequest) -> AuditAttributes {
+    AuditAttributes {
         verb: parsed.verb(&parts.method).to_owned(),
         target: parsed.target().cloned(),
     }
 }
 
-fn received(id: &HeaderValue, parts: &Parts, user: Option<User>) -> Received {
+fn received(id: &HeaderValue, parts: &Parts, user: Option<User>) -> ReceivedRequest {
     let text = |name| parts.headers.get(name)?.to_str().ok();
     let peer = parts.extensions.get::<ConnectInfo<SocketAddr>>();
     let uri = parts.uri.path_and_query();
-    Received {
+    ReceivedRequest {
         audit_id: String::from_utf8_lossy(id.as_bytes()).into_owned(),
         uri: uri.map_or_else(String::new, ToString::to_string),
         user,

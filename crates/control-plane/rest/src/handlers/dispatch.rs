@@ -139,12 +139,12 @@ async fn document(
         Route::Jwks => Ok(openid::jwks(&state.api)),
         Route::OpenIdConfiguration => Ok(openid::configuration(&state.api)),
         Route::OpenApiV2 => {
-            let aggregated_specs = state.api.descriptions();
+            let aggregated_specs = state.api.openapi_documents();
             Ok(state.openapi_v2.serve(&kinds, &aggregated_specs, headers))
         }
         Route::OpenApiIndex => state
             .openapi
-            .index(&kinds, &state.api.descriptions(), headers),
+            .index(&kinds, &state.api.openapi_documents(), headers),
         Route::OpenApi(group, version) => {
             state
                 .openapi

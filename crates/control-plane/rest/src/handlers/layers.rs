@@ -95,7 +95,7 @@ async fn trace_and_recover(
     let response_future =
         response_future.inspect(|response| trace::record_status_code(response.status().as_u16()));
     let response_future = AssertUnwindSafe(response_future).catch_unwind();
-    let outcome = trace::follow(parent, "request", description, response_future).await;
+    let outcome = trace::remote_child_span(parent, "request", description, response_future).await;
     outcome.unwrap_or_else(|_| {
         tracing::error!(%method, path, "the handler panicked");
         respond::status(&Status::internal(
@@ -169,7 +169,7 @@ async fn authenticate(
     let in_process_user = parts.extensions.get::<User>().cloned();
     let user = match in_process_user {
         Some(user) => user,
-        None => match state.api.authenticate_surely(credentials).await {
+        None => match state.api.authenticate_with_refresh(credentials).await {
             Ok(user) => user,
             Err(_) if parsed.is_health() => User::default(),
             Err(status) => return Err(status),
@@ -189,7 +189,7 @@ fn impersonate(state: &AppState, headers: &HeaderMap, context: &mut Context) -> 
         .map(|(name, value)| (name.as_str(), value.as_bytes()));
     if let Some(impersonation) = Impersonation::read(headers)? {
         let user = state.api.impersonate(&context.user, impersonation)?;
-        context.audit.impersonates(&user);
+        context.audit.set_impersonated_user(&user);
         context.user = user;
     }
     Ok(())
@@ -215,7 +215,7 @@ async fn with_flow_control(
     let (path, target) = (parts.uri.path(), parsed.target());
     let (classification, seat) = state
         .api
-        .take_seat(&context, verb, path, target, page_size)
+        .acquire_seat(&context, verb, path, target, page_size)
         .await;
     let mut response = match seat {
         // The seat is released when the response begins. A slowly read response or an established watch only holds a snapshot

@@ -8,8 +8,8 @@ use http::header::UPGRADE;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
-use kontiki_apiserver::relay::TakesOver;
-use kontiki_apiserver::{Answer, Context, DeleteOptions, PatchType, Target, Written};
+use kontiki_apiserver::watch::relay::GatewayContinuesWatch;
+use kontiki_apiserver::{Context, DeleteOptions, PatchType, ResponseObject, Target, WriteResponse};
 use kontiki_base::limits::AUDIT_OBJECT_BYTES;
 use kontiki_base::status::Status;
 use kontiki_kinds::discovery::{group_version, subresource_kind, verbs};
@@ -55,7 +55,7 @@ pub async fn serve(
     let (target, selector) = (&resource.target, parsed.field_selector(verb));
     if let Err(status) = state
         .api
-        .authorize_ahead(&mut context, verb, target, selector)
+        .preauthorize(&mut context, verb, target, selector)
         .await
     {
         // After an upgrade request, the client's next bytes are not HTTP, so the connection has to be closed.
@@ -69,7 +69,7 @@ pub async fn serve(
     if resource
         .target
         .subresource
-        .is_some_and(Subresource::connects)
+        .is_some_and(Subresource::is_connect)
     {
         return Ok(streams::serve(state, resource, parsed, context, request).await);
     }
@@ -136,7 +136,7 @@ fn check_method(method: &Method, resource: &Resource) -> Result<(), Status> {
         Some(Subresource::Binding | Subresource::Eviction | Subresource::Token) => &[Method::POST],
         None if resource.is_never_stored() => &[],
         None if resource.target.kind.review().is_some() => &[Method::POST],
-        None if resource.target.kind.is_observed() => &[Method::GET],
+        None if resource.target.kind.is_virtual() => &[Method::GET],
         None if resource.is_all_namespaces() => &[Method::GET],
         None if !resource.is_collection() => {
             &[Method::GET, Method::PUT, Method::PATCH, Method::DELETE]
@@ -174,7 +174,7 @@ impl<'a> ResourceRequest<'a> {
             headers: request.headers,
             transformer,
             encoding,
-            takes_over: request.extensions.get::<TakesOver>().is_some(),
+            takes_over: request.extensions.get::<GatewayContinuesWatch>().is_some(),
         })
     }
 
@@ -219,10 +219,10 @@ impl<'a> ResourceRequest<'a> {
     /// Responds with a page, and adds it to the audit log if the policy requires that.
     async fn list_response(&self, page: kontiki_apiserver::Page) -> Result<Response, Status> {
         let audit = &self.context.audit;
-        if audit.wants_answer() {
+        if audit.wants_response() {
             match list::to_json_within(&page, self.transformer.clone(), AUDIT_OBJECT_BYTES) {
-                Some(json) => audit.answers(|| json.into()),
-                None => audit.answers_too_much(),
+                Some(json) => audit.record_response(|| json.into()),
+                None => audit.mark_truncated(),
             }
         }
         list::encode(page, self.transformer.clone(), self.encoding).await
@@ -299,7 +299,7 @@ impl<'a> ResourceRequest<'a> {
             let expected = ExpectedType::DELETE_OPTIONS;
             let format = BodyFormat::from_headers(&self.headers, expected)?;
             let body = format.decode(&bytes, expected)?.value;
-            self.context.audit.sends(&body);
+            self.context.audit.record_request(&body);
             DeleteOptions::from_json(body)?
         };
         let api = &self.state.api;
@@ -341,7 +341,7 @@ impl<'a> ResourceRequest<'a> {
         format.decode(&body::read(&self.headers, request_body).await?, expected)
     }
 
-    fn write_response(&self, written: &Written) -> Response {
+    fn write_response(&self, written: &WriteResponse) -> Response {
         let code = if written.created {
             StatusCode::CREATED
         } else {
@@ -352,10 +352,10 @@ impl<'a> ResourceRequest<'a> {
         response
     }
 
-    fn encode(&self, code: StatusCode, result: &Answer) -> Response {
-        self.context.audit.answers(|| result.json());
+    fn encode(&self, code: StatusCode, result: &ResponseObject) -> Response {
+        self.context.audit.record_response(|| result.json());
         match result {
-            Answer::Object(object) => {
+            ResponseObject::Object(object) => {
                 let bytes = if self.transformer.transform == Transform::Object {
                     object.json()
                 } else {
@@ -365,10 +365,10 @@ impl<'a> ResourceRequest<'a> {
                 };
                 respond::json_bytes(code, bytes, self.encoding)
             }
-            Answer::Rendered(json) if self.skips_transform(json) => {
+            ResponseObject::Rendered(json) if self.skips_transform(json) => {
                 respond::value(code, json, self.encoding)
             }
-            Answer::Rendered(json) => {
+            ResponseObject::Rendered(json) => {
                 let revision = json["metadata"]["resourceVersion"].as_str().unwrap_or("");
                 let mut transformed = Vec::new();
                 self.transformer.write_json(

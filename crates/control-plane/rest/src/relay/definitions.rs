@@ -7,8 +7,8 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kontiki_apiserver::feed::{Fed, Start};
-use kontiki_apiserver::relay::Replicas;
+use kontiki_apiserver::watch::feed::{FeedChunk, Start};
+use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
@@ -51,7 +51,7 @@ impl Definitions {
 
     fn update(&self, objects: &Objects) {
         let mut kinds = self.kinds.write().unwrap_or_else(PoisonError::into_inner);
-        *kinds = kinds.with(objects.iter().map(|(name, object)| {
+        *kinds = kinds.with_definitions(objects.iter().map(|(name, object)| {
             let read = || Some(object.value());
             (name.as_str(), object.revision, read)
         }));
@@ -81,7 +81,10 @@ async fn follow(
 ) -> Result<(), Status> {
     let missing = || Status::internal("CustomResourceDefinition is not a built-in kind");
     let kind = by_resource(CUSTOM_RESOURCE_DEFINITIONS).ok_or_else(missing)?;
-    let mut chunks = replicas.feed(kind.clone(), Start::Present).await?.pieces;
+    let mut chunks = replicas
+        .feed(kind.clone(), Start::CurrentState)
+        .await?
+        .chunks;
     let mut objects = Objects::new();
     while let Some(chunk) = chunks.next().await {
         let chunk = chunk?;
@@ -98,7 +101,7 @@ async fn follow(
     Ok(())
 }
 
-fn apply(objects: &mut Objects, chunk: Fed) {
+fn apply(objects: &mut Objects, chunk: FeedChunk) {
     for object in chunk.objects {
         objects.insert(object.key.name.to_string(), object);
     }

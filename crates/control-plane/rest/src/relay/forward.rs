@@ -8,7 +8,7 @@ use http::header::{CONNECTION, EXPECT, HOST, HeaderValue, UPGRADE};
 use http::{Method, StatusCode, Uri};
 use hyper::body::Incoming;
 use kontiki_apiserver::authn::PeerCert;
-use kontiki_apiserver::relay::{Client, Replicas};
+use kontiki_apiserver::watch::relay::{Client, Replicas};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::TaskKind;
@@ -33,7 +33,7 @@ pub async fn forward_request(
         peer: extensions
             .remove::<ConnectInfo<SocketAddr>>()
             .map(|info| info.0),
-        takes_over,
+        continues_watch: takes_over,
     };
     let upgraded = extensions.remove::<hyper::upgrade::OnUpgrade>();
     let outgoing = upstream_request(request);
@@ -61,7 +61,7 @@ fn upstream_request(request: Request) -> http::Request<Body> {
     // The gateway's own listener answers `Expect: 100-continue` when the body is first read.
     parts.headers.remove(EXPECT);
     // The replica's span becomes a child of the gateway's span if that is recorded, and of the client's otherwise.
-    if let Some(context) = trace::header().and_then(|it| HeaderValue::try_from(it).ok()) {
+    if let Some(context) = trace::traceparent().and_then(|it| HeaderValue::try_from(it).ok()) {
         parts.headers.insert(trace::HEADER, context);
     }
     if let Some(authority) = parts.uri.authority()

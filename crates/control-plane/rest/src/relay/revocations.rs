@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
-use kontiki_apiserver::relay::Replicas;
-use kontiki_apiserver::revocation::{CHANGES_PATH, Changes, OpenConnections};
+use kontiki_apiserver::authn::revocation::{CHANGES_PATH, Changes, OpenConnections};
+use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::clock::SystemClock;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_base::status::Status;

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::StreamExt as _;
-use kontiki_apiserver::feed::{Feed, Start};
-use kontiki_apiserver::relay::Replicas;
+use kontiki_apiserver::watch::feed::{Feed, Start};
+use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::limits::GATEWAY_RINGS;
 use kontiki_base::metrics::METRICS;
@@ -17,7 +17,7 @@ use kontiki_base::random::SystemRandom;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{History as _, Relay};
+use kontiki_state::{History as _, RemoteHistory};
 use tokio::sync::OnceCell;
 
 /// How long a watch waits for the feed of a new ring to open. After that, a replica serves the watch.
@@ -39,7 +39,7 @@ pub struct Rings {
 }
 
 pub struct Ring {
-    pub relay: Relay,
+    pub relay: RemoteHistory,
     _gauge: GaugeGuard,
 }
 
@@ -102,7 +102,7 @@ impl Rings {
         .await
         .map_err(timed_out)??;
         let ring = Arc::new(Ring {
-            relay: Relay::starting_at(feed.floor),
+            relay: RemoteHistory::starting_at(feed.start_revision),
             _gauge: GaugeGuard::new(),
         });
         let filler = RingFiller {
@@ -160,7 +160,7 @@ impl RingFiller {
                 }
                 Some(FeedEnd::Expired) => {
                     self.remove();
-                    return self.ring.relay.end();
+                    return self.ring.relay.close();
                 }
                 Some(FeedEnd::Idle) => return,
                 None => {}
@@ -173,7 +173,7 @@ impl RingFiller {
         let mut idle_check = tokio::time::interval(IDLE_CHECK_INTERVAL);
         loop {
             tokio::select! {
-                chunk = feed.pieces.next() => match chunk {
+                chunk = feed.chunks.next() => match chunk {
                     Some(Ok(chunk)) => {
                         self.ring.relay.publish(chunk.events, chunk.revision);
                         backoff.reset();

@@ -9,9 +9,9 @@ use http::header::CONTENT_TYPE;
 use http_body_util::BodyExt as _;
 use hyper_util::rt::TokioIo;
 use kontiki_apiserver::ApiServer;
-use kontiki_apiserver::feed::{Feed, Start};
-use kontiki_apiserver::relay::{Client, Io, TakesOver};
 use kontiki_apiserver::testing::{self, ADMIN_TOKEN, PLAIN_TOKEN};
+use kontiki_apiserver::watch::feed::{Feed, Start};
+use kontiki_apiserver::watch::relay::{Client, GatewayContinuesWatch, Io};
 use kontiki_base::status::Reason;
 use kontiki_base::trace;
 use kontiki_scheme::kind::Kind;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tower::ServiceExt as _;
 
 use super::*;
-use crate::GatewayOptions;
+use crate::RestOptions;
 use crate::handlers::router as rest_router;
 
 mod streams;
@@ -45,7 +45,7 @@ struct FakeReplicas {
 impl FakeReplicas {
     async fn new() -> Arc<Self> {
         let api = testing::server().await;
-        let rest = rest_router(api.clone(), GatewayOptions::default());
+        let rest = rest_router(api.clone(), RestOptions::default());
         Self::with(api, rest)
     }
 
@@ -83,8 +83,8 @@ impl Replicas for FakeReplicas {
             let rest = self.rest.clone();
             let service = hyper::service::service_fn(
                 move |mut request: http::Request<hyper::body::Incoming>| {
-                    if client.takes_over {
-                        request.extensions_mut().insert(TakesOver);
+                    if client.continues_watch {
+                        request.extensions_mut().insert(GatewayContinuesWatch);
                     }
                     rest.clone().oneshot(request.map(axum::body::Body::new))
                 },
@@ -109,8 +109,8 @@ impl Replicas for FakeReplicas {
             let mut crashes = self.crashes.subscribe();
             let crashed = async move { drop(crashes.changed().await) };
             Ok(Feed {
-                floor: feed.floor,
-                pieces: feed.pieces.take_until(Box::pin(crashed)).boxed(),
+                start_revision: feed.start_revision,
+                chunks: feed.chunks.take_until(Box::pin(crashed)).boxed(),
             })
         })
     }

@@ -6,7 +6,7 @@ use axum::body::Body;
 use futures::StreamExt as _;
 use http::header::UPGRADE;
 use http::{HeaderMap, Method};
-use kontiki_apiserver::relay::Watches;
+use kontiki_apiserver::watch::relay::Watches;
 use kontiki_apiserver::{Target, WatchOptions};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::status::Status;

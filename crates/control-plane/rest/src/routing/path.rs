@@ -70,12 +70,16 @@ fn target(kinds: &Kinds, group: &str, version: &str, segments: &[&str]) -> Optio
         [] => ("", None),
         [name] => (*name, None),
         [name, subresource, tail @ ..] => {
-            let subresource = Subresource::by_name(subresource)?;
+            let subresource = Subresource::from_name(subresource)?;
             // The rest of a proxy's path belongs to the target.
             if !tail.is_empty() && subresource != Subresource::Proxy {
                 return None;
             }
-            (*name, kind.has(subresource).then_some(Some(subresource))?)
+            (
+                *name,
+                kind.has_subresource(subresource)
+                    .then_some(Some(subresource))?,
+            )
         }
     };
     let namespaced_path = !namespace.is_empty();
@@ -97,7 +101,7 @@ fn is_subresource_of(kinds: &Kinds, plural: &str, segment: &str) -> bool {
     let Some(kind) = kinds.by_path("", "v1", plural) else {
         return false;
     };
-    Subresource::by_name(segment).is_some_and(|segment| kind.has(segment))
+    Subresource::from_name(segment).is_some_and(|segment| kind.has_subresource(segment))
 }
 
 /// Upstream's 404 for an unknown resource in a known group version.

@@ -4,7 +4,7 @@
 use http::Method;
 use kontiki_apimachinery::selector::FieldSelector;
 use kontiki_apiserver::Context;
-use kontiki_apiserver::aggregation::RequestInfo;
+use kontiki_apiserver::extensions::aggregation::RequestInfo;
 use kontiki_base::status::Status;
 
 use crate::routing::query::Query;

@@ -150,7 +150,7 @@ pub fn is_watch(resource: &Resource, query: &Query) -> bool {
 /// Whether the request is forwarded to a node or a pod.
 fn is_connect_request(resource: &Resource) -> bool {
     let subresource = resource.target.subresource;
-    subresource.is_some_and(Subresource::connects)
+    subresource.is_some_and(Subresource::is_connect)
 }
 
 fn is_long_running(resource: &Resource, query: &Query) -> bool {

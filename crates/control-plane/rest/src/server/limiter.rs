@@ -14,8 +14,7 @@ const HANDSHAKE_RESERVE_DIVISOR: usize = 4;
 
 /// Hands out a permit for each connection. Clones share the permits.
 #[derive(Clone)]
-#[deprecated = "Places=>ConnectionLimiter later 7004"]
-pub struct Places {
+pub struct ConnectionLimiter {
     all: Arc<Semaphore>,
     /// For connections that have not presented a certificate, including those that are still in their handshake.
     uncertified: Arc<Semaphore>,
@@ -29,10 +28,9 @@ pub(super) struct ConnectionPermit {
     anonymous: Option<OwnedSemaphorePermit>,
 }
 
-impl Places {
+impl ConnectionLimiter {
     /// Creates a limiter for a process whose `RLIMIT_NOFILE` is `n_files`.
-    #[deprecated = "within=>for_open_file_limit later 7005"]
-    pub fn within(n_files: usize) -> Self {
+    pub fn for_open_file_limit(n_files: usize) -> Self {
         let available = n_files - RESERVED_FILES.min(n_files / 2);
         let total = available.min(CONNECTIONS + CERTIFIED_CONNECTIONS);
         let uncertified = total.min(CONNECTIONS);
@@ -76,14 +74,14 @@ fn try_acquire(limiter: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
 mod tests {
     use super::*;
 
-    fn fill(limiter: &Places, has_cert: bool) -> Vec<ConnectionPermit> {
+    fn fill(limiter: &ConnectionLimiter, has_cert: bool) -> Vec<ConnectionPermit> {
         let connect = || limiter.after_handshake(limiter.for_handshake()?, has_cert);
         std::iter::from_fn(connect).collect()
     }
 
     #[test]
     fn anonymous_clients_leave_room_for_all_nodes() {
-        let limiter = Places::within(1 << 20);
+        let limiter = ConnectionLimiter::for_open_file_limit(1 << 20);
         let anonymous = fill(&limiter, false);
         assert_eq!(anonymous.len(), CONNECTIONS / 4 * 3);
         assert!(fill(&limiter, true).len() >= kontiki_base::limits::SESSIONS);
@@ -93,7 +91,7 @@ mod tests {
 
     #[test]
     fn pending_handshakes_are_limited() {
-        let limiter = Places::within(1 << 20);
+        let limiter = ConnectionLimiter::for_open_file_limit(1 << 20);
         let handshakes: Vec<ConnectionPermit> =
             std::iter::from_fn(|| limiter.for_handshake()).collect();
         assert_eq!(handshakes.len(), CONNECTIONS);
@@ -102,7 +100,7 @@ mod tests {
     #[test]
     fn file_descriptors_are_reserved() {
         for (n_files, n_connections) in [(1024, 512), (20_000, 20_000 - RESERVED_FILES)] {
-            let limiter = Places::within(n_files);
+            let limiter = ConnectionLimiter::for_open_file_limit(n_files);
             let (anonymous, nodes) = (fill(&limiter, false), fill(&limiter, true));
             assert_eq!(anonymous.len() + nodes.len(), n_connections);
             assert!(nodes.len() >= n_connections / 4);

@@ -3,21 +3,20 @@
 use axum::Router;
 use axum::extract::Request;
 use axum::middleware::from_fn;
-use kontiki_apiserver::revocation::OpenConnections;
+use kontiki_apiserver::authn::revocation::OpenConnections;
 
 use crate::encoding::codec;
 use crate::handlers::layers;
 
 /// The APIs that are served on one port: REST, and optionally gRPC.
 #[derive(Clone)]
-#[deprecated = "Faces=>Routers later 7009"]
-pub struct Faces {
+pub struct Routers {
     rest: Router,
     grpc: Option<Router>,
     pub(crate) connections: OpenConnections,
 }
 
-impl From<Router> for Faces {
+impl From<Router> for Routers {
     fn from(rest: Router) -> Self {
         Self {
             rest,
@@ -27,7 +26,7 @@ impl From<Router> for Faces {
     }
 }
 
-impl Faces {
+impl Routers {
     pub fn with_grpc(rest: Router, grpc: Router) -> Self {
         // gRPC needs tracing and panic recovery too: over HTTP/1.1, a panic in a handler would end the process.
         let grpc = Some(grpc.layer(from_fn(layers::trace_and_recover_middleware)));
@@ -38,8 +37,7 @@ impl Faces {
     }
 
     /// Registers the connections that present a client certificate, so that a revocation can close them.
-    #[deprecated = "tracking=>track_connections later 7010"]
-    pub fn tracking(self, connections: OpenConnections) -> Self {
+    pub fn track_connections(self, connections: OpenConnections) -> Self {
         Self {
             connections,
             ..self

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use kontiki_apiserver::revocation::TrackedIo;
+use kontiki_apiserver::authn::revocation::TrackedIo;
 use kontiki_base::guarded_io::GuardedIo;
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;

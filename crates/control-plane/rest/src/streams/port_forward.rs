@@ -5,7 +5,9 @@ use std::sync::Arc;
 use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
-use kontiki_apiserver::{ApiServer, Context, NodeRequest, OnNode, PodPort, Target, Tunnel};
+use kontiki_apiserver::{
+    ApiServer, Context, NodeRequest, NodeStreamRequest, PodPort, Target, Tunnel,
+};
 use kontiki_base::status::Status;
 use kontiki_streaming::port_forward::{Dial, over_spdy, over_websocket};
 use kontiki_streaming::websocket;
@@ -41,7 +43,7 @@ struct PodDialer {
 
 impl Dial for PodDialer {
     async fn dial(&self, port: u16) -> Result<Tunnel, Status> {
-        let request = OnNode {
+        let request = NodeStreamRequest {
             node: self.node.clone(),
             request: NodeRequest::PortForward(PodPort {
                 pod_uid: self.uid.clone(),

@@ -19,7 +19,7 @@ use http::{Method, StatusCode, Uri};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
-use kontiki_apiserver::{Context, NodeRequest, ProxyTo, ProxyWay, Target};
+use kontiki_apiserver::{Context, NodeRequest, ProxyRoute, ProxyTarget, Target};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::TaskKind;
 use links::Links;
@@ -50,7 +50,9 @@ pub async fn serve(
     let verb = parsed.verb(request.method());
     let links = Links::new(target, request.uri(), request.headers());
     let api = &state.api;
-    let backend = api.proxy_to(&context, target, verb, links.rest()).await?;
+    let backend = api
+        .resolve_proxy(&context, target, verb, links.rest())
+        .await?;
     if request.headers().contains_key(UPGRADE) {
         return forward_upgrade(state, &backend, &links, context, request).await;
     }
@@ -69,8 +71,8 @@ pub async fn serve(
     Ok(client_response(response, &links))
 }
 
-fn is_agent(backend: &ProxyTo) -> bool {
-    matches!(&backend.way, ProxyWay::Node(backend) if backend.request == NodeRequest::Http)
+fn is_agent(backend: &ProxyTarget) -> bool {
+    matches!(&backend.route, ProxyRoute::Node(backend) if backend.request == NodeRequest::Http)
 }
 
 /// Redirects to the same path with a slash at the end, which relative links need.
@@ -130,7 +132,7 @@ fn upstream_request(request: Request, links: &Links) -> Result<http::Request<Bod
 async fn send(
     state: &AppState,
     context: &Context,
-    backend: &ProxyTo,
+    backend: &ProxyTarget,
     request: http::Request<Body>,
 ) -> Result<http::Response<Incoming>, Status> {
     let failed = |error: hyper::Error| {
@@ -175,7 +177,7 @@ fn client_response(response: http::Response<Incoming>, links: &Links) -> Respons
 /// Forwards an upgrade. After both sides have switched protocols, copies bytes.
 async fn forward_upgrade(
     state: &AppState,
-    backend: &ProxyTo,
+    backend: &ProxyTarget,
     links: &Links,
     context: Context,
     mut request: Request,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::Request;
 use bytes::Bytes;
 use http::StatusCode;
-use kontiki_apiserver::{Context, NodeRequest, OnNode, RemoteOptions, Target};
+use kontiki_apiserver::{Context, NodeRequest, NodeStreamRequest, RemoteOptions, Target};
 use kontiki_base::status::Status;
 use kontiki_streaming::remote_command::{Dialect, over_spdy, over_websocket};
 
@@ -59,7 +59,7 @@ fn options(query: &Query) -> RemoteOptions {
 
 async fn switch(
     state: &AppState,
-    on_node: OnNode,
+    on_node: NodeStreamRequest,
     context: Context,
     mut request: Request,
 ) -> Result<Response, Rejection> {

@@ -1,15 +1,15 @@
 //! Records of the audit log for REST requests: successful, refused, impersonated and long-running ones.
 
-use kontiki_apiserver::audit::Entries;
+use kontiki_apiserver::audit::AuditReceiver;
 
 use super::*;
 
-async fn audited(rules: Value) -> (Client, Entries) {
+async fn audited(rules: Value) -> (Client, AuditReceiver) {
     let (server, entries) = testing::server_audited(rules).await;
-    (Client(router(server, GatewayOptions::default())), entries)
+    (Client(router(server, RestOptions::default())), entries)
 }
 
-fn events(entries: &mut Entries) -> Vec<Value> {
+fn events(entries: &mut AuditReceiver) -> Vec<Value> {
     let lines = String::from_utf8(entries.ready_lines()).unwrap();
     let read = |line| serde_json::from_str(line).unwrap();
     lines.lines().map(read).collect()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use kontiki_apiserver::testing::Memory;
+use kontiki_apiserver::testing::MemoryStore;
 use kontiki_apiserver::{Component, Components, Options};
 
 use super::*;
@@ -13,7 +13,7 @@ const PATH: &str = "/api/v1/componentstatuses";
 struct FakeComponents;
 
 impl Components for FakeComponents {
-    fn look(&self) -> BoxFuture<'static, Vec<Component>> {
+    fn check_health(&self) -> BoxFuture<'static, Vec<Component>> {
         let component = |name: &str, health| Component {
             name: name.to_owned(),
             health,
@@ -31,8 +31,8 @@ async fn client() -> Client {
         components: Arc::new(FakeComponents),
         ..Options::default()
     };
-    let server = testing::server_with_options(Memory::default(), options).await;
-    Client(router(server, GatewayOptions::default()))
+    let server = testing::server_with_options(MemoryStore::default(), options).await;
+    Client(router(server, RestOptions::default()))
 }
 
 #[tokio::test]

@@ -30,7 +30,7 @@ fn definition() -> Value {
 
 async fn server_with_crd() -> (ApiServer, Client) {
     let server = testing::server().await;
-    let client = Client(router(server.clone(), GatewayOptions::default()));
+    let client = Client(router(server.clone(), RestOptions::default()));
     let before = client.get("/apis", AGGREGATED).await;
     define(&server, definition()).await;
     let after = client.get("/apis", AGGREGATED).await;

@@ -9,8 +9,8 @@ use http::header::{CONNECTION, UPGRADE};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
-use kontiki_apiserver::outbound::{Address, Dialer, Direct, Io, OutboundOptions};
-use kontiki_apiserver::testing::Memory;
+use kontiki_apiserver::extensions::outbound::{Address, Dialer, Direct, Io, OutboundOptions};
+use kontiki_apiserver::testing::MemoryStore;
 use kontiki_apiserver::{ApiServer, Options};
 use kontiki_base::task::{TaskKind, spawn};
 use rcgen::{CertificateParams, KeyPair};
@@ -160,7 +160,7 @@ async fn server_with_api_services() -> (Client, ApiServer) {
         outbound,
         ..Options::default()
     };
-    let api = testing::server_with_options(Memory::default(), options).await;
+    let api = testing::server_with_options(MemoryStore::default(), options).await;
     let service = json!({"metadata": {"name": "metrics"}, "spec": {"ports": [{"port": 443}]}});
     testing::create(&api, "services", "default", service).await;
     let slice = json!({
@@ -181,8 +181,8 @@ async fn server_with_api_services() -> (Client, ApiServer) {
         });
         testing::create(&api, "apiservices.apiregistration.k8s.io", "", registered).await;
     }
-    api.look_at_extensions(true).await;
-    (Client(router(api.clone(), GatewayOptions::default())), api)
+    api.check_extensions(true).await;
+    (Client(router(api.clone(), RestOptions::default())), api)
 }
 
 #[tokio::test]

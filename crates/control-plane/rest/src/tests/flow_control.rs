@@ -1,6 +1,6 @@
 //! Flow control as clients observe it: classification headers, waiting, rejections, and exempt requests.
 
-use kontiki_apiserver::testing::Memory;
+use kontiki_apiserver::testing::MemoryStore;
 use kontiki_apiserver::{Options, Seat};
 
 use super::*;
@@ -11,7 +11,7 @@ async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
         requests_in_flight: 2,
         ..Options::default()
     };
-    let server = testing::server_with_options(Memory::default(), options).await;
+    let server = testing::server_with_options(MemoryStore::default(), options).await;
     let level = |name: &str, response: serde_json::Value| {
         json!({"metadata": {"name": name}, "spec": {"type": "Limited", "limited": {
             "nominalConcurrencyShares": 1, "lendablePercent": 0, "borrowingLimitPercent": 0,
@@ -34,7 +34,7 @@ async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
     let queuing = schema("queuing", json!(["list", "watch"]), 100);
     testing::create(&server, schemas, "", queuing).await;
     testing::create(&server, schemas, "", schema("rejecting", json!(["*"]), 200)).await;
-    let client = Client(router(server.clone(), GatewayOptions::default()));
+    let client = Client(router(server.clone(), RestOptions::default()));
     (client, server)
 }
 
@@ -42,7 +42,7 @@ async fn small_server() -> (Client, kontiki_apiserver::ApiServer) {
 async fn seat(server: &kontiki_apiserver::ApiServer, verb: &str) -> Seat {
     let target = testing::collection("pods", "default");
     let (_, seat) = server
-        .take_seat(&testing::jane(), verb, PODS, Some(&target), None)
+        .acquire_seat(&testing::jane(), verb, PODS, Some(&target), None)
         .await;
     seat.unwrap().unwrap()
 }

@@ -150,7 +150,7 @@ fn frames(bytes: &mut Vec<u8>) -> Vec<Bytes> {
 /// Checks the event type of a frame, and decodes its object.
 fn object_of(frame: &Bytes, kind: &str) -> Value {
     let start = frame.windows(4).position(|it| it == b"k8s\0").unwrap();
-    let head = protobuf::event(kind, &frame[start..]);
+    let head = protobuf::watch_event(kind, &frame[start..]);
     assert_eq!(head, frame[..], "{kind}");
     protobuf::decode(&frame[start..], ("", "")).unwrap()
 }

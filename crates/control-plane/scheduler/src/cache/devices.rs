@@ -14,7 +14,9 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceClass, DeviceRequest, DeviceSubRequest, ResourceClaim, ResourceSlice,
 };
 use kontiki_apimachinery::volumes::NodeRef;
-use kontiki_kinds::resource::devices::{Behind, CONSUMERS, behind, entries, is_reserved_for};
+use kontiki_kinds::resource::devices::{
+    MAX_CONSUMERS, ResolvedClaim, is_reserved_for, resolve_claim,
+};
 use selector::Selector;
 
 use crate::cache::set_or_remove;
@@ -91,8 +93,7 @@ pub struct PodResourceClaims {
 
 /// An update of a ResourceClaim that must be stored together with its pod's binding.
 #[derive(Debug, Clone, PartialEq)]
-#[deprecated = "Grant=>ClaimUpdate later 7701"]
-pub struct Grant {
+pub struct ClaimUpdate {
     /// The name of the claim, in the pod's namespace.
     pub claim: String,
     /// The new allocation. `None` if the claim is already allocated and only has to be reserved for the pod.
@@ -220,11 +221,11 @@ impl Devices {
     pub fn pod_claims(&self, pod: &PodInfo) -> Result<PodResourceClaims, String> {
         let mut pod_claims = PodResourceClaims::default();
         let namespace = pod.namespace();
-        for entry in entries(&pod.pod) {
-            let name = match behind(&pod.pod, entry) {
-                Behind::Claim(name) => name,
-                Behind::Nothing => continue,
-                Behind::Waiting => {
+        for entry in kontiki_kinds::resource::devices::pod_claims(&pod.pod) {
+            let name = match resolve_claim(&pod.pod, entry) {
+                ResolvedClaim::Claim(name) => name,
+                ResolvedClaim::NotNeeded => continue,
+                ResolvedClaim::Pending => {
                     let name = pod.name();
                     return Err(format!(
                         "pod \"{namespace}/{name}\": ResourceClaim not created yet"
@@ -242,7 +243,7 @@ impl Devices {
                 let status = claim.object.status.as_ref();
                 let consumers = status.and_then(|it| it.reserved_for.as_ref());
                 let n_consumers = consumers.map_or(0, Vec::len);
-                if n_consumers >= CONSUMERS && !is_reserved_for(&claim.object, &pod.uid) {
+                if n_consumers >= MAX_CONSUMERS && !is_reserved_for(&claim.object, &pod.uid) {
                     return Err("resourceclaim in use".to_owned());
                 }
                 pod_claims.allocated.push(claim.clone());
@@ -273,14 +274,14 @@ impl Devices {
     }
 
     /// Computes the claim updates for binding a pod to a node that has passed the filters.
-    pub fn claim_updates(&self, pod: &PodInfo, node: NodeRef<'_>) -> Vec<Grant> {
+    pub fn claim_updates(&self, pod: &PodInfo, node: NodeRef<'_>) -> Vec<ClaimUpdate> {
         let Ok(pod_claims) = self.pod_claims(pod) else {
             return Vec::new();
         };
         let mut updates = Vec::new();
         let mut push = |claim: &Claim, allocation| {
             let claim = claim.object.metadata.name.clone().unwrap_or_default();
-            updates.push(Grant { claim, allocation });
+            updates.push(ClaimUpdate { claim, allocation });
         };
         for claim in &pod_claims.allocated {
             if !is_reserved_for(&claim.object, &pod.uid) {
@@ -296,7 +297,7 @@ impl Devices {
     }
 
     /// Marks these devices as allocated to a pod.
-    pub fn assume(&mut self, pod: &PodInfo, claim_updates: &[Grant]) {
+    pub fn assume(&mut self, pod: &PodInfo, claim_updates: &[ClaimUpdate]) {
         for update in claim_updates {
             let Some(allocation) = &update.allocation else {
                 continue;

@@ -11,7 +11,8 @@ use k8s_openapi::api::storage::v1::{
 };
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::volumes::{
-    SELECTED_NODE, allows, class_of, refusing_nodes, requested, volume_of,
+    SELECTED_NODE, claim_class_name, claim_volume_name, class_allows_node, failed_nodes,
+    requested_storage,
 };
 
 use crate::cache::label_index::{Label, LabelIndex};
@@ -77,12 +78,12 @@ impl UnboundClaim {
 
     /// Whether a volume can be provisioned for a node with these labels.
     pub fn can_provision(&self, labels: &Labels) -> bool {
-        self.is_dynamic() && allows(&self.class, labels)
+        self.is_dynamic() && class_allows_node(&self.class, labels)
     }
 
     /// Whether provisioning has recently failed on this node.
     pub fn has_failed_on(&self, node: &str) -> bool {
-        refusing_nodes(&self.claim).1.contains(&node)
+        failed_nodes(&self.claim).1.contains(&node)
     }
 }
 
@@ -171,11 +172,11 @@ impl Volumes {
 
     /// The driver and the handle of a claim's volume, or a placeholder for the handle if the volume does not exist yet.
     pub fn handle(&self, claim: &PersistentVolumeClaim) -> Option<(String, String)> {
-        if let Some(volume) = self.volumes.get(volume_of(claim)) {
+        if let Some(volume) = self.volumes.get(claim_volume_name(claim)) {
             let source = volume.spec.as_ref()?.csi.as_ref()?;
             return Some((source.driver.clone(), source.volume_handle.clone()));
         }
-        let class = self.classes.get(class_of(claim))?;
+        let class = self.classes.get(claim_class_name(claim))?;
         let (namespace, name) = (&claim.metadata.namespace, &claim.metadata.name);
         let placeholder = format!("{}/{}", namespace.as_deref()?, name.as_deref()?);
         Some((class.provisioner.clone(), placeholder))
@@ -193,33 +194,33 @@ impl Volumes {
             }
             let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
             if phase == Some("Lost") {
-                let volume = volume_of(claim);
+                let volume = claim_volume_name(claim);
                 return Err(format!(
                     "persistentvolumeclaim \"{name}\" bound to non-existent persistentvolume \"{volume}\""
                 ));
             }
             claims.push(claim);
         }
-        claims.sort_by_key(|claim| requested(claim));
+        claims.sort_by_key(|claim| requested_storage(claim));
         let states: Option<_> = claims.into_iter().map(|it| self.claim_state(it)).collect();
         states.ok_or_else(|| "pod has unbound immediate PersistentVolumeClaims".into())
     }
 
     /// `None` for a claim with the binding mode `Immediate` that is not bound yet.
     fn claim_state(&self, claim: &Arc<PersistentVolumeClaim>) -> Option<VolumeClaim> {
-        let volume = volume_of(claim);
+        let volume = claim_volume_name(claim);
         let phase = claim.status.as_ref().and_then(|it| it.phase.as_deref());
         if !volume.is_empty() && phase != Some("Pending") {
             return Some(VolumeClaim::Bound(self.volumes.get(volume).cloned()));
         }
-        let class = self.classes.get(class_of(claim))?;
+        let class = self.classes.get(claim_class_name(claim))?;
         let is_delayed = volume.is_empty()
             && class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer");
         is_delayed.then(|| {
             VolumeClaim::Unbound(UnboundClaim {
                 claim: claim.clone(),
                 class: class.clone(),
-                size: requested(claim),
+                size: requested_storage(claim),
             })
         })
     }

@@ -6,8 +6,7 @@ pub const DEFAULT_SCHEDULER_NAME: &str = "default-scheduler";
 
 /// How NodeResourcesFit scores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[deprecated = "Strategy=>ScoringStrategy later 7708"]
-pub enum Strategy {
+pub enum ScoringStrategy {
     /// Prefers emptier nodes.
     #[default]
     LeastAllocated,
@@ -20,7 +19,7 @@ pub enum Strategy {
 pub struct Profile {
     /// The `schedulerName` that selects this profile.
     pub name: String,
-    pub strategy: Strategy,
+    pub strategy: ScoringStrategy,
     /// Indexed like `PLUGINS`.
     pub(crate) filters: Vec<bool>,
     pub(crate) weights: Vec<i64>,

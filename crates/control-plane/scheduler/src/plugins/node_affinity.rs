@@ -1,7 +1,7 @@
 //! `nodeSelector` and node affinity, required and preferred.
 
 use k8s_openapi::api::core::v1::PreferredSchedulingTerm;
-use kontiki_apimachinery::scheduling::{node_affinity_admits, node_term_matches};
+use kontiki_apimachinery::scheduling::{matches_node_affinity, node_term_matches};
 
 use crate::cache::node_table::NodeTable;
 use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
@@ -26,7 +26,7 @@ fn preferred(pod: &PodInfo) -> Option<&[PreferredSchedulingTerm]> {
 /// Whether a node matches the pod's node selector and required node affinity.
 pub fn admits(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
     let labels = table.node_ref(slot).labels;
-    node_affinity_admits(&pod.pod, labels, table.name(slot))
+    matches_node_affinity(&pod.pod, labels, table.name(slot))
 }
 
 /// False if the pod names specific nodes and this is not one of them. Such nodes skip the filters, and are all rejected with

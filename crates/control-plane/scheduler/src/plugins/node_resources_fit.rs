@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use kontiki_apimachinery::pod::requests::Resources;
 
-use crate::framework::profile::Strategy;
+use crate::framework::profile::ScoringStrategy;
 use crate::framework::{ClusterEvent, CycleState, MAX_SCORE, Plugin, Rejection, Scope};
 
 pub struct NodeResourcesFit;
@@ -102,9 +102,9 @@ impl Plugin for NodeResourcesFit {
         let (allocatable, used) = (&table.allocatable[slot], &table.non_zero_requests[slot]);
         let requests = &cycle.pod.non_zero_requests;
         let score = |allocatable: i64, used: i64| match cycle.profile.strategy {
-            Strategy::LeastAllocated if used > allocatable => 0,
-            Strategy::LeastAllocated => (allocatable - used) * MAX_SCORE / allocatable,
-            Strategy::MostAllocated => used.min(allocatable) * MAX_SCORE / allocatable,
+            ScoringStrategy::LeastAllocated if used > allocatable => 0,
+            ScoringStrategy::LeastAllocated => (allocatable - used) * MAX_SCORE / allocatable,
+            ScoringStrategy::MostAllocated => used.min(allocatable) * MAX_SCORE / allocatable,
         };
         let (mut sum, mut n_resources) = (0, 0);
         for (allocatable, used) in [

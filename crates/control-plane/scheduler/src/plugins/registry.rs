@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::framework::Plugin;
-use crate::framework::profile::{DEFAULT_SCHEDULER_NAME, Profile, Strategy};
+use crate::framework::profile::{DEFAULT_SCHEDULER_NAME, Profile, ScoringStrategy};
 
 /// The highest allowed score weight. It keeps sums of weighted scores within 32 bits.
 const MAX_WEIGHT: i64 = 1_000_000;
@@ -45,7 +45,7 @@ impl Default for Profile {
     fn default() -> Self {
         Self {
             name: DEFAULT_SCHEDULER_NAME.into(),
-            strategy: Strategy::default(),
+            strategy: ScoringStrategy::default(),
             filters: vec![true; PLUGINS.len()],
             weights: PLUGINS.iter().map(|plugin| plugin.weight()).collect(),
         }
@@ -56,7 +56,7 @@ impl Profile {
     /// Creates a profile that disables some plugins and overrides some score weights.
     pub fn new(
         name: &str,
-        strategy: Strategy,
+        strategy: ScoringStrategy,
         disabled: &BTreeSet<String>,
         weights: &BTreeMap<String, i64>,
     ) -> Result<Self, ProfileError> {

@@ -1,7 +1,7 @@
 //! Filters nodes from which the pod's volumes cannot be reached, or where unbound claims cannot get a volume.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kontiki_apimachinery::volumes::{NodeRef, best, is_reachable};
+use kontiki_apimachinery::volumes::{NodeRef, find_matching_volume, is_accessible_from};
 
 use crate::cache::volumes::{UnboundClaim, VolumeClaim};
 use crate::framework::{ClusterEvent, CycleState, Plugin, Rejection, Scope};
@@ -34,7 +34,7 @@ fn binding_failure<'a>(
         .volumes
         .free(node.labels)
         .filter(|volume| !taken.iter().any(|it| std::ptr::eq(*it, *volume)));
-    match best(free, &unbound.claim, Some(node), false) {
+    match find_matching_volume(free, &unbound.claim, Some(node), false) {
         Some(volume) => {
             taken.push(volume);
             None
@@ -67,7 +67,7 @@ impl Plugin for VolumeBinding {
         for claim in &cycle.claims {
             let reason = match claim {
                 VolumeClaim::Bound(None) => VOLUME_NOT_FOUND,
-                VolumeClaim::Bound(Some(volume)) if !is_reachable(volume, node) => {
+                VolumeClaim::Bound(Some(volume)) if !is_accessible_from(volume, node) => {
                     NODE_AFFINITY_CONFLICT
                 }
                 VolumeClaim::Bound(Some(_)) => continue,

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
     WeightedPodAffinityTerm,
 };
 use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
-use kontiki_apimachinery::pod::requests::{Resources, is_infeasible, pod_requests};
+use kontiki_apimachinery::pod::requests::{Resources, is_resize_infeasible, pod_requests};
 
 use crate::cache::pod_counters::TermKind;
 use crate::pod_info::selector::Labels;
@@ -109,7 +109,7 @@ pub fn have_same_constraints(one: &Pod, other: &Pod) -> bool {
         && spec.resources == others.resources
         && spec.overhead == others.overhead
         && status_requests(one).eq(status_requests(other))
-        && is_infeasible(one) == is_infeasible(other)
+        && is_resize_infeasible(one) == is_resize_infeasible(other)
         && (one.metadata.labels == other.metadata.labels
             || !InterPodSpec::new(spec).uses_pod_labels())
 }
@@ -235,8 +235,8 @@ fn signature(
         &spec.node_selector,
         affinity.and_then(|it| it.node_affinity.as_ref()),
         &spec.tolerations,
-        requests.amounts(),
-        non_zero_requests.amounts(),
+        requests.to_serializable(),
+        non_zero_requests.to_serializable(),
         ports,
     );
     serde_json::to_string(&parts)

@@ -18,8 +18,7 @@ use crate::framework::ClusterEvent;
 use crate::scheduler::Scheduler;
 
 /// The resources that the scheduler watches, in the order of the initial load. Pods come last because they refer to the rest.
-#[deprecated = "RESOURCES=>WATCHED_RESOURCES later 7707"]
-pub const RESOURCES: [&str; 17] = [
+pub const WATCHED_RESOURCES: [&str; 17] = [
     resources::NODES,
     resources::NAMESPACES,
     resources::SERVICES,

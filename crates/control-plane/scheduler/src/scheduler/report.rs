@@ -17,8 +17,7 @@ use crate::scheduler::Scheduler;
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Report {
     /// The name and message of a PreFilter plugin that rejects the pod for all nodes.
-    #[deprecated = "everywhere=>pre_filter_failure later 7704"]
-    pub everywhere: Option<(&'static str, String)>,
+    pub pre_filter_failure: Option<(&'static str, String)>,
     /// Sorted by node name.
     pub nodes: Vec<NodeReport>,
 }
@@ -27,8 +26,7 @@ pub struct Report {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct NodeReport {
     pub node: String,
-    #[deprecated = "refusals=>filter_failures later 7705"]
-    pub refusals: Vec<FilterFailure>,
+    pub filter_failures: Vec<FilterFailure>,
     /// The weighted score of each plugin. Empty unless the node passes all filters.
     pub scores: Vec<(&'static str, i64)>,
 }
@@ -80,7 +78,7 @@ impl Scheduler {
         let lookups = self.cache.prepare(&info); // `fits` may have invalidated the earlier lookups
         let mut cycle = CycleState::new(&self.cache, &info, &lookups, &profile);
         if let Err(rejection) = cycle.run_pre_filters(&class.eligible) {
-            report.everywhere = Some((PLUGINS[rejection.plugin].name(), rejection.reason));
+            report.pre_filter_failure = Some((PLUGINS[rejection.plugin].name(), rejection.reason));
         }
         let mut feasible = Vec::new();
         for slot in self.cache.table.present() {
@@ -89,17 +87,20 @@ impl Scheduler {
                 let nominated = reserved.iter().filter(|(other, _)| *other == slot);
                 failures.extend(nominated.map(|(_, failure)| failure.clone()));
             }
-            if failures.is_empty() && report.everywhere.is_none() {
+            if failures.is_empty() && report.pre_filter_failure.is_none() {
                 feasible.push(slot as u32);
             }
             report.nodes.push(NodeReport {
                 node: self.cache.table.name(slot).to_owned(),
-                refusals: failures,
+                filter_failures: failures,
                 scores: Vec::new(),
             });
         }
         for (plugin, scores) in scores(&mut cycle, &feasible) {
-            let fitting = report.nodes.iter_mut().filter(|it| it.refusals.is_empty());
+            let fitting = report
+                .nodes
+                .iter_mut()
+                .filter(|it| it.filter_failures.is_empty());
             for (node, score) in fitting.zip(scores) {
                 node.scores.push((plugin, score));
             }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::resource::devices::entries;
+use kontiki_kinds::resource::devices::pod_claims;
 
 use crate::framework::evaluate::{NominatedRejections, evaluate};
 use crate::framework::fit_error::FitError;
@@ -112,7 +112,7 @@ impl Scheduler {
 
     /// Allocates devices for a pod's ResourceClaims, and assumes the allocations.
     fn allocate_devices(&mut self, pod: &PodInfo, slot: usize) {
-        if entries(&pod.pod).is_empty() {
+        if pod_claims(&pod.pod).is_empty() {
             return;
         }
         let node = self.cache.table.node_ref(slot);

@@ -18,8 +18,7 @@ impl Scheduler {
 
     /// Returns the bindings of waiting pods whose volumes are now ready. Pods that can no longer get their volumes on the
     /// selected node are requeued.
-    #[deprecated = "with_volumes=>take_ready_bindings later 7703"]
-    pub fn with_volumes(&mut self, now_ms: u64) -> Vec<Decision> {
+    pub fn take_ready_bindings(&mut self, now_ms: u64) -> Vec<Decision> {
         let mut ready = Vec::new();
         if !std::mem::take(&mut self.volumes_changed) {
             return ready;

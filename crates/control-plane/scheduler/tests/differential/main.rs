@@ -127,19 +127,26 @@ impl Harness {
         self.compare(&pod, &report);
         self.scheduler.pod_upserted(typed(&pod), 0);
         let decision = self.scheduler.schedule(0, 1).pop().unwrap();
-        let feasible = report.nodes.iter().filter(|node| node.refusals.is_empty());
+        let feasible = report
+            .nodes
+            .iter()
+            .filter(|node| node.filter_failures.is_empty());
         let best = feasible.map(|node| node.total()).max();
         match decision {
             Decision::Bind { node, .. } => {
                 let chosen = report.nodes.iter().find(|it| it.node == node).unwrap();
-                assert_eq!(chosen.refusals, [], "{node} fails a filter for {pod:#}");
+                assert_eq!(
+                    chosen.filter_failures,
+                    [],
+                    "{node} fails a filter for {pod:#}"
+                );
                 assert_eq!(Some(chosen.total()), best, "{node} {report:#?} {pod:#}");
                 pod["spec"]["nodeName"] = json!(node);
                 self.scheduler.pod_upserted(typed(&pod), 0);
                 self.reference.pods.insert(name.into(), (pod, node));
             }
             Decision::Unschedulable { message, .. } => {
-                let unschedulable = report.everywhere.is_some() || best.is_none();
+                let unschedulable = report.pre_filter_failure.is_some() || best.is_none();
                 assert!(unschedulable, "{message} {report:#?} {pod:#}");
                 self.scheduler.pod_removed(name, 0);
             }
@@ -150,16 +157,16 @@ impl Harness {
         let unschedulable = self.reference.fails_pre_filter(pod);
         let conflict = "pod affinity terms conflict";
         let rejected = report
-            .everywhere
+            .pre_filter_failure
             .as_ref()
             .filter(|(_, reason)| reason != conflict);
         assert_eq!(rejected.is_some(), unschedulable, "{report:#?} {pod:#}");
-        if report.everywhere.is_some() {
+        if report.pre_filter_failure.is_some() {
             return;
         }
         assert_eq!(report.nodes.len(), self.reference.nodes.len());
         for node in &report.nodes {
-            let actual: BTreeSet<_> = node.refusals.iter().map(|it| it.plugin).collect();
+            let actual: BTreeSet<_> = node.filter_failures.iter().map(|it| it.plugin).collect();
             let expected = self.reference.failed_filters(pod, &node.node);
             self.rejected.extend(&expected);
             assert_eq!(

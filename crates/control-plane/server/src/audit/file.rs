@@ -151,7 +151,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("audit.log");
         fs::write(dir.path().join("audit-notes.log"), "not ours").unwrap();
-        let clock = ManualClock::at(1_767_225_600_000);
+        let clock = ManualClock::new(1_767_225_600_000);
         let rotation = Rotation {
             max_size_bytes: 10,
             max_backups: 2,
@@ -191,7 +191,7 @@ mod tests {
             max_age_days: 0,
         };
         for line in ["a\n", "b\n"] {
-            let clock = ManualClock::at(0);
+            let clock = ManualClock::new(0);
             let mut log = LogFile::open(&path, rotation, clock).unwrap();
             log.append(line.as_bytes()).unwrap();
         }

@@ -16,9 +16,10 @@ use base64::engine::general_purpose::STANDARD;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::names::dns1123_subdomain;
-use kontiki_apiserver::revocation::{OpenConnections, Record};
+use kontiki_apiserver::authn::revocation::{OpenConnections, Record};
 use kontiki_apiserver::{
-    Answer, ApiServer, Context, DeleteOptions, GetOptions, ListOptions, Target, User, WriteOptions,
+    ApiServer, Context, DeleteOptions, GetOptions, ListOptions, ResponseObject, Target, User,
+    WriteOptions,
 };
 use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Reason, Status};
@@ -26,8 +27,8 @@ use kontiki_client::json::items;
 use kontiki_config::ServerConfig;
 use kontiki_consensus::Consensus;
 use kontiki_grpc::{
-    ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Renew, Role, RotationStep,
-    ServerIdentity, TokenInfo,
+    CertificateRenewal, ClientIdentity, JoinAuthority, JoinGateway, JoinNode, JoinServer, Role,
+    RotationStep, ServerIdentity, TokenInfo,
 };
 use kontiki_kinds::built_in::by_resource;
 use kontiki_pki::rotation::Rotation;
@@ -104,8 +105,8 @@ impl JoinService {
         let (context, options) = (context(), GetOptions::default());
         let stored = self.api.get(&context, &target, &options).await;
         let (stored, created) = match stored {
-            Ok(Answer::Object(object)) => (object.value(), object.created),
-            Ok(Answer::Rendered(_)) => return Err(invalid()),
+            Ok(ResponseObject::Object(object)) => (object.value(), object.created),
+            Ok(ResponseObject::Rendered(_)) => return Err(invalid()),
             Err(status) if status.reason == Reason::NotFound => return Err(invalid()),
             Err(status) => return Err(status),
         };
@@ -140,7 +141,7 @@ impl JoinService {
                 .map_err(|reason| Status::bad_request(format!("host \"{host}\": {reason}")))?;
         }
         let snapshot = self.consensus.store().snapshot();
-        let subject = Subject::remote_gateway(&request.name, request.hosts);
+        let subject = Subject::standalone_gateway(&request.name, request.hosts);
         token.check_newer_than(Record::find(&snapshot, &subject.name).as_deref())?;
         self.signed(&request.csr_pem, &subject.issued_at(snapshot.revision()))
     }
@@ -264,7 +265,7 @@ impl JoinAuthority for JoinService {
         self.gateway(request).boxed()
     }
 
-    fn renew(&self, request: Renew) -> BoxFuture<'_, Result<ClientIdentity, Status>> {
+    fn renew(&self, request: CertificateRenewal) -> BoxFuture<'_, Result<ClientIdentity, Status>> {
         self.renew_client(request).boxed()
     }
 
@@ -305,7 +306,7 @@ impl JoinAuthority for JoinService {
         self.authorities.clients.connections()
     }
 
-    fn is_client(&self, cert_der: &[u8]) -> bool {
+    fn is_trusted_client(&self, cert_der: &[u8]) -> bool {
         let now_unix_ms = self.api.options().clock.unix_ms();
         self.authorities.clients.verifies(cert_der, now_unix_ms)
     }

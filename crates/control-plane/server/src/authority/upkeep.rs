@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Result;
 use kontiki_apiserver::authn::PeerCert;
-use kontiki_apiserver::revocation::{RESOURCE, voiding_record};
+use kontiki_apiserver::authn::revocation::{RESOURCE, voiding_record};
 use kontiki_base::clock::SystemClock;
 use kontiki_consensus::Consensus;
-use kontiki_pki::{Pair, Subject};
+use kontiki_pki::{CertKeyPair, Subject};
 use kontiki_state::Snapshot;
 use tokio::time::{Instant, timeout};
 
@@ -49,7 +49,7 @@ impl Authorities {
 
     /// Keeps the kubeconfig in the data directory working, so that no revocation can lock everybody out.
     fn replace_revoked_admin(&self, snapshot: &Snapshot) -> Result<()> {
-        let Some(admin) = Pair::load(&self.dir, "admin")? else {
+        let Some(admin) = CertKeyPair::load(&self.dir, "admin")? else {
             return self.write_kubeconfig();
         };
         let PeerCert(cert) = PeerCert::new(kontiki_pki::first_der(&admin.cert_pem)?.into());

@@ -16,7 +16,8 @@ use http::header::{CONTENT_LENGTH, ETAG};
 use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use kontiki_apiserver::outbound::{self, Trust, direct};
+use kontiki_apiserver::extensions::outbound;
+use kontiki_apiserver::extensions::outbound::{Trust, direct};
 use kontiki_base::clock::SystemClock;
 use kontiki_config::S3Config;
 use kontiki_io::files;
@@ -364,7 +365,7 @@ impl Session {
 
 async fn read_text(response: Response<Incoming>) -> Result<Response<String>> {
     let (head, body) = response.into_parts();
-    let body = outbound::whole(body, RESPONSE_BYTES).await?;
+    let body = outbound::read_body(body, RESPONSE_BYTES).await?;
     let text = String::from_utf8_lossy(&body).into_owned();
     Ok(Response::from_parts(head, text))
 }

@@ -106,7 +106,7 @@ mod tests {
 
     /// How long a replica waits if it starts with the record `at_start` and then sees `then`.
     fn wait(at_start: &Record, then: &Record) -> Duration {
-        let clock = ManualClock::at(NOW_MS);
+        let clock = ManualClock::new(NOW_MS);
         let mut timer = Timer::new(HOUR, "me".into(), "mine".into(), at_start.clone(), &*clock);
         while !timer.is_due(then, &*clock) {
             clock.advance(Duration::from_secs(1));
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_slow_backup_does_not_stretch_the_period() {
-        let clock = ManualClock::at(NOW_MS);
+        let clock = ManualClock::new(NOW_MS);
         let mut timer = Timer::new(HOUR, "me".into(), "mine".into(), taken_at(0), &*clock);
         clock.advance(HOUR);
         let mut record = taken_at(0);

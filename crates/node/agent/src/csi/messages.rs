@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
-use kontiki_apimachinery::volumes::driver_access_mode;
+use kontiki_apimachinery::volumes::csi_access_mode;
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tonic::Status;
@@ -178,7 +178,7 @@ impl VolumeCapability {
 
     /// The capability of a PersistentVolume.
     pub(super) fn from_spec(fs_type: Option<&str>, spec: &PersistentVolumeSpec) -> Self {
-        let mode = driver_access_mode(spec.access_modes.as_deref().unwrap_or_default());
+        let mode = csi_access_mode(spec.access_modes.as_deref().unwrap_or_default());
         if spec.volume_mode.as_deref() == Some("Block") {
             return Self {
                 block: Some(Empty {}),

@@ -12,9 +12,9 @@ use std::time::Duration;
 use hints::{Hints, Topology};
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Service as ServiceObject, ServicePort};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_apimachinery::network_policy::Policy;
-use kontiki_apimachinery::scheduling::STANDING;
+use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
 use kontiki_network::{
@@ -34,7 +34,7 @@ const DEFAULT_AFFINITY: Duration = Duration::from_secs(10_800);
 /// The SHA-256 hash of the authorities that the node should trust, if the server has sent it.
 pub fn authorities(cache: &ObjectCache) -> Option<String> {
     let service: ServiceObject = cache.get(resources::SERVICES, "default", "kubernetes")?;
-    service.metadata.annotations?.remove(AUTHORITIES)
+    service.metadata.annotations?.remove(AUTHORITIES_ANNOTATION)
 }
 
 #[derive(Debug)]
@@ -222,7 +222,7 @@ fn port_number(port: Option<i32>) -> Option<u16> {
 
 /// The name and zone of this node.
 fn topology(cache: &ObjectCache, node_name: &str) -> Topology {
-    let node: Option<NodeObject> = cache.get(STANDING, "", node_name);
+    let node: Option<NodeObject> = cache.get(OWN_NODE_RESOURCE, "", node_name);
     let labels = node.and_then(|node| node.metadata.labels);
     Topology {
         node: node_name.to_owned(),

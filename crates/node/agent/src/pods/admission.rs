@@ -11,7 +11,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Sysctl, Taint};
 use kontiki_apimachinery::pod::host_ports::{HostPort, host_ports};
 use kontiki_apimachinery::pod::requests::{Resources, pod_requests};
-use kontiki_apimachinery::scheduling::{STANDING, any_tolerates, node_affinity_admits};
+use kontiki_apimachinery::scheduling::{OWN_NODE_RESOURCE, any_tolerates, matches_node_affinity};
 use parking_lot::Mutex;
 pub use preemption::pods_to_preempt;
 use tokio::sync::{Notify, watch};
@@ -238,11 +238,14 @@ impl PodAdmitter {
     }
 
     fn check_affinity_and_taints(&self, pod: &Pod) -> Result<(), Rejection> {
-        let Some(object) = self.cache.get::<NodeObject>(STANDING, "", &self.node.name) else {
+        let Some(object) = self
+            .cache
+            .get::<NodeObject>(OWN_NODE_RESOURCE, "", &self.node.name)
+        else {
             return Ok(());
         };
         let labels = object.metadata.labels.unwrap_or_default();
-        if !node_affinity_admits(pod, &labels, &self.node.name) {
+        if !matches_node_affinity(pod, &labels, &self.node.name) {
             let message = "node(s) didn't match Pod's node affinity/selector";
             return Err(Rejection::predicate("NodeAffinity", message));
         }
@@ -433,7 +436,7 @@ mod tests {
             "metadata": {"labels": {"disk": "ssd"}},
             "spec": {"taints": [{"key": "k", "effect": "NoExecute"}]},
         });
-        let change = crate::testing::change(STANDING, "", &agent.node.name, "", &own);
+        let change = crate::testing::change(OWN_NODE_RESOURCE, "", &agent.node.name, "", &own);
         agent.cache.apply(false, vec![change]);
         let pod = |disk: &str, tolerations: Value| {
             let selector = json!({"disk": disk});

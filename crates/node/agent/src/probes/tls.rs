@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::{Arc, LazyLock};
 
-use kontiki_base::tls::to_anyone;
+use kontiki_base::tls::insecure_client_config;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
@@ -13,7 +13,7 @@ use tokio_rustls::client::TlsStream;
 use super::Error;
 
 static CONFIG: LazyLock<Result<Arc<ClientConfig>, rustls::Error>> =
-    LazyLock::new(|| to_anyone().map(Arc::new));
+    LazyLock::new(|| insecure_client_config().map(Arc::new));
 
 pub(super) async fn handshake(
     stream: TcpStream,

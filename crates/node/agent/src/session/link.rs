@@ -7,7 +7,7 @@ use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, RPC_MESSAGE_BYTES, STREAM_WINDOW_BYTES, TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::random::Random;
-use kontiki_failover::{Connection, describe};
+use kontiki_failover::{Connection, root_cause};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{
     Heartbeat, Hello, SessionRequest, SessionResponse, StatusBatch, Welcome, session_request,
@@ -259,13 +259,13 @@ fn endpoint(config: &AgentConfig, server: &str) -> Result<Endpoint, SessionEnd> 
 
 async fn open(endpoint: Endpoint) -> Result<Channel, SessionEnd> {
     let channel = endpoint.connect().await;
-    channel.map_err(|error| SessionEnd::Broken(format!("cannot connect: {}", describe(&error))))
+    channel.map_err(|error| SessionEnd::Broken(format!("cannot connect: {}", root_cause(&error))))
 }
 
 fn broken(status: tonic::Status) -> SessionEnd {
     // An error of the transport, such as a refused certificate, only names its cause in its source.
     let reason =
-        std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), describe);
+        std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), root_cause);
     SessionEnd::Broken(format!("{:?}: {reason}", status.code()))
 }
 

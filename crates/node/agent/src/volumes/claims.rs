@@ -9,7 +9,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
-use kontiki_apimachinery::volumes::{LOCAL_PATH, NODE_ATTRIBUTE, is_for, volume_of};
+use kontiki_apimachinery::volumes::{
+    LOCAL_PATH, NODE_ATTRIBUTE, claim_volume_name, is_reserved_for,
+};
 use kontiki_base::resources;
 
 use super::dirs::make_dir;
@@ -49,13 +51,13 @@ pub fn volume(cache: &ObjectCache, pod: &Pod, claim: &str) -> Result<PersistentV
         let [claim, pod] = [claim, pod.name()].map(|name| format!("{}/{name}", pod.namespace()));
         return Err(Error::NotOwner { claim, pod });
     }
-    let name = volume_of(&found);
+    let name = claim_volume_name(&found);
     if name.is_empty() {
         return Err(Error::Unbound(claim.to_owned()));
     }
     let volume: Option<PersistentVolume> = cache.get(resources::PERSISTENT_VOLUMES, "", name);
     let volume = volume.ok_or_else(|| Error::NotFound("persistentvolume", name.into()))?;
-    if !is_for(&volume, &found) {
+    if !is_reserved_for(&volume, &found) {
         let (volume, claim) = (name.to_owned(), claim.to_owned());
         return Err(Error::BoundElsewhere { volume, claim });
     }

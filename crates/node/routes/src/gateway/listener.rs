@@ -1,7 +1,7 @@
 //! Listeners: which ones are served, with which certificates, and which routes may attach to them.
 
 use super::types::{Gateway, GatewayListener, ObjectRef};
-use super::{GROUP, Why, World, is_reference_allowed};
+use super::{ConditionReason, GROUP, ObjectResolver, is_reference_allowed};
 use crate::{Host, Listener, Routes};
 
 /// The result of evaluating one listener of a Gateway.
@@ -9,13 +9,10 @@ use crate::{Host, Listener, Routes};
 pub struct ListenerState<'a> {
     pub spec: &'a GatewayListener,
     /// Set if the listener's protocol or port is not supported.
-    #[deprecated = "refused=>rejection later 7712"]
-    pub refused: Option<Why>,
+    pub rejection: Option<ConditionReason>,
     /// Set if the listener has an invalid certificate reference or route kind.
-    #[deprecated = "unresolved=>unresolved_refs later 7713"]
-    pub unresolved: Option<Why>,
-    #[deprecated = "takes_http_routes=>allows_http_routes later 7714"]
-    pub takes_http_routes: bool,
+    pub unresolved_refs: Option<ConditionReason>,
+    pub allows_http_routes: bool,
     /// The namespace and name of each Secret that the listener refers to and may use.
     pub secrets: Vec<(String, String)>,
     /// Whether any of `secrets` contains a certificate.
@@ -25,12 +22,11 @@ pub struct ListenerState<'a> {
 impl ListenerState<'_> {
     /// Whether the listener accepts requests. An HTTPS listener needs a certificate.
     pub fn is_served(&self) -> bool {
-        self.refused.is_none() && (self.spec.protocol != "HTTPS" || self.has_certificate)
+        self.rejection.is_none() && (self.spec.protocol != "HTTPS" || self.has_certificate)
     }
 
     /// The listener as the proxies' routing table represents it.
-    #[deprecated = "place=>proxy_listener later 7715"]
-    pub fn place(&self) -> Listener {
+    pub fn proxy_listener(&self) -> Listener {
         Listener {
             secure: self.spec.protocol == "HTTPS",
             host: self.host(),
@@ -38,12 +34,15 @@ impl ListenerState<'_> {
     }
 
     pub fn host(&self) -> Host {
-        Host::of_gateway(self.spec.hostname.as_deref().unwrap_or_default())
+        Host::from_gateway(self.spec.hostname.as_deref().unwrap_or_default())
     }
 }
 
 /// Evaluates the listeners of a Gateway.
-pub fn listeners<'a>(gateway: &'a Gateway, resolver: &dyn World) -> Vec<ListenerState<'a>> {
+pub fn listeners<'a>(
+    gateway: &'a Gateway,
+    resolver: &dyn ObjectResolver,
+) -> Vec<ListenerState<'a>> {
     let namespace = gateway.metadata.namespace.as_deref().unwrap_or_default();
     gateway
         .spec
@@ -56,7 +55,7 @@ pub fn listeners<'a>(gateway: &'a Gateway, resolver: &dyn World) -> Vec<Listener
 fn listener<'a>(
     spec: &'a GatewayListener,
     namespace: &str,
-    resolver: &dyn World,
+    resolver: &dyn ObjectResolver,
 ) -> ListenerState<'a> {
     let mut unresolved = None;
     let mut secrets = Vec::new();
@@ -70,7 +69,7 @@ fn listener<'a>(
                     let message = format!(
                         "Secret {namespace}/{name} does not contain a certificate and its key"
                     );
-                    unresolved = Some(Why::new("InvalidCertificateRef", message));
+                    unresolved = Some(ConditionReason::new("InvalidCertificateRef", message));
                 }
                 secrets.push((namespace, name));
             }
@@ -87,29 +86,29 @@ fn listener<'a>(
     };
     if let Some(other) = kinds.iter().find(|kind| !is_http(kind)) {
         let message = format!("routes of kind {} are not supported", other.kind);
-        unresolved = Some(Why::new("InvalidRouteKinds", message));
+        unresolved = Some(ConditionReason::new("InvalidRouteKinds", message));
     }
     ListenerState {
         spec,
-        refused: check_supported(spec),
-        unresolved,
-        takes_http_routes: kinds.is_empty() || kinds.iter().any(is_http),
+        rejection: check_supported(spec),
+        unresolved_refs: unresolved,
+        allows_http_routes: kinds.is_empty() || kinds.iter().any(is_http),
         secrets,
         has_certificate,
     }
 }
 
 /// The proxies have only two ports, which listeners address as 80 and 443 even if a node binds other numbers.
-fn check_supported(spec: &GatewayListener) -> Option<Why> {
+fn check_supported(spec: &GatewayListener) -> Option<ConditionReason> {
     match (spec.protocol.as_str(), spec.port) {
         ("HTTP", 80) | ("HTTPS", 443) => None,
         ("HTTP" | "HTTPS", _) => {
             let message = "unsupported port: expected 80 for HTTP or 443 for HTTPS";
-            Some(Why::new("PortUnavailable", message))
+            Some(ConditionReason::new("PortUnavailable", message))
         }
         (other, _) => {
             let message = format!("unsupported protocol {other}: expected HTTP or HTTPS");
-            Some(Why::new("UnsupportedProtocol", message))
+            Some(ConditionReason::new("UnsupportedProtocol", message))
         }
     }
 }
@@ -118,14 +117,14 @@ fn check_supported(spec: &GatewayListener) -> Option<Why> {
 fn secret(
     reference: &ObjectRef,
     own_namespace: &str,
-    resolver: &dyn World,
-) -> Result<(String, String), Why> {
+    resolver: &dyn ObjectResolver,
+) -> Result<(String, String), ConditionReason> {
     let namespace = reference.namespace.as_deref().unwrap_or(own_namespace);
     let name = reference.name.as_str();
     let is_secret = reference.group.is_empty() && matches!(reference.kind.as_str(), "" | "Secret");
     if !is_secret {
         let message = format!("{} {name} is not a Secret", reference.kind);
-        return Err(Why::new("InvalidCertificateRef", message));
+        return Err(ConditionReason::new("InvalidCertificateRef", message));
     }
     if !is_reference_allowed(
         resolver,
@@ -133,7 +132,7 @@ fn secret(
         ("", "Secret", namespace, name),
     ) {
         let message = format!("no ReferenceGrant allows Secret {namespace}/{name}");
-        return Err(Why::new("RefNotPermitted", message));
+        return Err(ConditionReason::new("RefNotPermitted", message));
     }
     Ok((namespace.to_owned(), name.to_owned()))
 }

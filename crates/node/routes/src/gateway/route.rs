@@ -7,33 +7,30 @@ use super::listener::{ListenerState, listeners};
 use super::types::{
     BackendRef, Condition, Gateway, HttpRoute, HttpRouteMatch, HttpRouteRule, ParentRef,
 };
-use super::{Why, World, is_reference_allowed};
+use super::{ConditionReason, ObjectResolver, is_reference_allowed};
 use crate::{Backend, Host, Listener, Match, PathMatch, Port, Routes, Rule};
 
 /// The result of evaluating an HTTPRoute.
 #[derive(Debug)]
-#[deprecated = "Evaluated=>EvaluatedRoute later 7716"]
-pub struct Evaluated {
+pub struct EvaluatedRoute {
     /// One entry per parent reference to a Gateway that Kontiki implements.
-    pub parents: Vec<Parent>,
+    pub parents: Vec<ParentStatus>,
     /// The rules for the proxies.
     pub routes: Routes,
 }
 
 /// The status of a route for one Gateway.
 #[derive(Debug)]
-#[deprecated = "Parent=>ParentStatus later 7717"]
-pub struct Parent {
+pub struct ParentStatus {
     pub parent_ref: ParentRef,
     /// The names of the listeners that the route attaches to, or the reason why there are none.
-    pub accepted: Result<Vec<String>, Why>,
+    pub accepted: Result<Vec<String>, ConditionReason>,
     /// Set if a backend reference is invalid.
-    #[deprecated = "unresolved=>unresolved_refs later 7718"]
-    pub unresolved: Option<Why>,
+    pub unresolved_refs: Option<ConditionReason>,
 }
 
 /// Computes an HTTPRoute's statuses and its rules for the proxies.
-pub fn evaluate(route: &HttpRoute, resolver: &dyn World) -> Evaluated {
+pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRoute {
     let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
     let unsupported = route.spec.rules.iter().find_map(unsupported);
     let refs = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs);
@@ -45,7 +42,7 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn World) -> Evaluated {
         let name = &reference.name;
         let message = format!("Service {namespace}/{name} does not exist or has no port {port}");
         let exists = resolver.has_port(&namespace, name, port);
-        (!exists).then(|| Why::new("BackendNotFound", message))
+        (!exists).then(|| ConditionReason::new("BackendNotFound", message))
     });
     let mut proxy_listeners = Vec::new();
     let mut parents = Vec::new();
@@ -61,14 +58,14 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn World) -> Evaluated {
         };
         let attached = accepted.iter().flatten();
         proxy_listeners.extend(attached.map(|(_, listener)| listener.clone()));
-        parents.push(Parent {
+        parents.push(ParentStatus {
             parent_ref: parent_ref.clone(),
             accepted: accepted.map(|all| all.into_iter().map(|(name, _)| name).collect()),
-            unresolved: unresolved.clone(),
+            unresolved_refs: unresolved.clone(),
         });
     }
     let hostnames = route.spec.hostnames.iter();
-    let hosts: Vec<Host> = hostnames.map(|it| Host::of_gateway(it)).collect();
+    let hosts: Vec<Host> = hostnames.map(|it| Host::from_gateway(it)).collect();
     let backend = |reference| backend(reference, target(reference, namespace, resolver));
     let rules = route.spec.rules.iter().map(|rule| Rule {
         listeners: proxy_listeners.clone(),
@@ -84,7 +81,7 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn World) -> Evaluated {
         created: crate::rule::created(&route.metadata),
         rules: rules.filter(|rule| !rule.listeners.is_empty()).collect(),
     };
-    Evaluated { parents, routes }
+    EvaluatedRoute { parents, routes }
 }
 
 /// The listeners of a Gateway that a route attaches to.
@@ -92,8 +89,8 @@ fn attach(
     route: &HttpRoute,
     parent: &ParentRef,
     gateway: &Arc<Gateway>,
-    resolver: &dyn World,
-) -> Result<Vec<(String, Listener)>, Why> {
+    resolver: &dyn ObjectResolver,
+) -> Result<Vec<(String, Listener)>, ConditionReason> {
     let all = listeners(gateway, resolver);
     let is_selected = |listener: &&ListenerState<'_>| {
         let section = parent.section_name.as_ref();
@@ -103,29 +100,29 @@ fn attach(
     let selected: Vec<_> = all.iter().filter(is_selected).collect();
     if selected.is_empty() {
         let message = "the Gateway has no listener with this name and port";
-        return Err(Why::new("NoMatchingParent", message));
+        return Err(ConditionReason::new("NoMatchingParent", message));
     }
     let allowed = |listener: &&ListenerState<'_>| allows(listener, gateway, route, resolver);
     let allowed: Vec<_> = selected.into_iter().filter(allowed).collect();
     if allowed.is_empty() {
         let message = "no listener allows routes of this kind and namespace";
-        return Err(Why::new("NotAllowedByListeners", message));
+        return Err(ConditionReason::new("NotAllowedByListeners", message));
     }
     let hosts_overlap = |listener: &&ListenerState<'_>| {
         let hosts = &route.spec.hostnames;
-        let intersects = |host: &String| Host::of_gateway(host).intersects(&listener.host());
+        let intersects = |host: &String| Host::from_gateway(host).intersects(&listener.host());
         hosts.is_empty() || hosts.iter().any(intersects)
     };
     let intersecting: Vec<_> = allowed.into_iter().filter(hosts_overlap).collect();
     if intersecting.is_empty() {
         let message = "no listener matches a hostname of this route";
-        return Err(Why::new("NoMatchingListenerHostname", message));
+        return Err(ConditionReason::new("NoMatchingListenerHostname", message));
     }
     let served = intersecting
         .into_iter()
-        .filter(|listener| listener.refused.is_none());
+        .filter(|listener| listener.rejection.is_none());
     Ok(served
-        .map(|listener| (listener.spec.name.clone(), listener.place()))
+        .map(|listener| (listener.spec.name.clone(), listener.proxy_listener()))
         .collect())
 }
 
@@ -133,7 +130,7 @@ fn allows(
     listener: &ListenerState<'_>,
     gateway: &Gateway,
     route: &HttpRoute,
-    resolver: &dyn World,
+    resolver: &dyn ObjectResolver,
 ) -> bool {
     let allowed = listener.spec.allowed_routes.as_ref();
     let namespaces = allowed.and_then(|allowed| allowed.namespaces.as_ref());
@@ -142,16 +139,18 @@ fn allows(
         .and_then(|it| it.from.as_deref())
         .unwrap_or("Same");
     let selector = namespaces.and_then(|it| it.selector.as_ref());
-    listener.takes_http_routes
+    listener.allows_http_routes
         && match from {
             "All" => true,
-            "Selector" => selector.is_some_and(|selector| resolver.selects(selector, namespace)),
+            "Selector" => {
+                selector.is_some_and(|selector| resolver.namespace_matches(selector, namespace))
+            }
             _ => gateway.metadata.namespace.as_deref() == Some(namespace),
         }
 }
 
 /// Finds a feature in a rule that the schema allows but the proxy does not implement.
-fn unsupported(rule: &HttpRouteRule) -> Option<Why> {
+fn unsupported(rule: &HttpRouteRule) -> Option<ConditionReason> {
     let conditions = rule.matches.iter().flat_map(|route_match| {
         let by_name = route_match.headers.iter().chain(&route_match.query_params);
         route_match.path.iter().chain(by_name)
@@ -159,7 +158,7 @@ fn unsupported(rule: &HttpRouteRule) -> Option<Why> {
     let is_regex = |it: &Condition| it.r#type.as_deref() == Some("RegularExpression");
     if conditions.into_iter().any(is_regex) {
         let message = "regular expression matches are not supported";
-        return Some(Why::new("UnsupportedValue", message));
+        return Some(ConditionReason::new("UnsupportedValue", message));
     }
     let backend_filters = rule.backend_refs.iter().flat_map(|it| &it.filters);
     let other = rule.filters.iter().chain(backend_filters).find(|filter| {
@@ -170,7 +169,7 @@ fn unsupported(rule: &HttpRouteRule) -> Option<Why> {
     });
     other.map(|filter| {
         let message = format!("the filter {} is not supported", filter.kind);
-        Why::new("UnsupportedValue", message)
+        ConditionReason::new("UnsupportedValue", message)
     })
 }
 
@@ -198,26 +197,26 @@ fn to_match(route_match: &HttpRouteMatch) -> Match {
 fn target(
     reference: &BackendRef,
     own_namespace: &str,
-    resolver: &dyn World,
-) -> Result<(String, i32), Why> {
+    resolver: &dyn ObjectResolver,
+) -> Result<(String, i32), ConditionReason> {
     let name = reference.name.as_str();
     let namespace = reference.namespace.as_deref().unwrap_or(own_namespace);
     let group = reference.group.as_deref().unwrap_or_default();
     let kind = reference.kind.as_deref().unwrap_or("Service");
     let Some(port) = reference.port.filter(|_| (group, kind) == ("", "Service")) else {
         let message = format!("{kind} {name} is not a Service with a port");
-        return Err(Why::new("InvalidKind", message));
+        return Err(ConditionReason::new("InvalidKind", message));
     };
     let from = ("HTTPRoute", own_namespace);
     if !is_reference_allowed(resolver, from, ("", "Service", namespace, name)) {
         let message = format!("no ReferenceGrant allows Service {namespace}/{name}");
-        return Err(Why::new("RefNotPermitted", message));
+        return Err(ConditionReason::new("RefNotPermitted", message));
     }
     Ok((namespace.to_owned(), port))
 }
 
 /// An invalid backend keeps its weight, so that its share of the requests fails.
-fn backend(reference: &BackendRef, target: Result<(String, i32), Why>) -> Backend {
+fn backend(reference: &BackendRef, target: Result<(String, i32), ConditionReason>) -> Backend {
     let service = target
         .as_ref()
         .map_or_else(|_| String::new(), |_| reference.name.clone());

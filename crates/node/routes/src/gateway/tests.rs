@@ -18,7 +18,7 @@ fn decode<T: serde::de::DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-impl World for FakeResolver {
+impl ObjectResolver for FakeResolver {
     fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>> {
         let gateway = json!({"metadata": {"name": name, "namespace": "infra"}, "spec": {"listeners": [
             {"name": "any", "port": 80, "protocol": "HTTP"},
@@ -42,7 +42,7 @@ impl World for FakeResolver {
             .collect()
     }
 
-    fn selects(&self, _: &LabelSelector, namespace: &str) -> bool {
+    fn namespace_matches(&self, _: &LabelSelector, namespace: &str) -> bool {
         namespace == "team"
     }
 
@@ -104,9 +104,12 @@ fn invalid_listeners_report_reasons() {
     assert_eq!(served, [true, true, true, false]);
     assert_eq!(states[2].secrets, [("infra".to_owned(), "cert".to_owned())]);
     let odd = &states[3];
-    assert_eq!(odd.refused.as_ref().unwrap().reason, "PortUnavailable");
-    assert_eq!(odd.unresolved.as_ref().unwrap().reason, "InvalidRouteKinds");
-    assert!(!odd.takes_http_routes);
+    assert_eq!(odd.rejection.as_ref().unwrap().reason, "PortUnavailable");
+    assert_eq!(
+        odd.unresolved_refs.as_ref().unwrap().reason,
+        "InvalidRouteKinds"
+    );
+    assert!(!odd.allows_http_routes);
 }
 
 #[test]
@@ -116,7 +119,7 @@ fn cross_namespace_backend_requires_a_reference_grant() {
     }]});
     let route = route("other", spec);
     let refused = evaluate(&route, &FakeResolver::default());
-    let reason = refused.parents[0].unresolved.clone().unwrap();
+    let reason = refused.parents[0].unresolved_refs.clone().unwrap();
     assert_eq!(reason.reason, "RefNotPermitted");
     assert_eq!(
         refused.routes.rules[0].backends[0].service, "",
@@ -129,9 +132,9 @@ fn cross_namespace_backend_requires_a_reference_grant() {
         })),
     };
     let other_service = evaluate(&route, &grant("api"));
-    assert!(other_service.parents[0].unresolved.is_some());
+    assert!(other_service.parents[0].unresolved_refs.is_some());
     let granted = evaluate(&route, &grant("web"));
-    assert_eq!(granted.parents[0].unresolved, None);
+    assert_eq!(granted.parents[0].unresolved_refs, None);
     assert_eq!(granted.routes.rules[0].backends[0].service, "web");
 }
 
@@ -149,7 +152,11 @@ fn http_route_rule_is_translated_for_the_routing_table() {
         }],
     });
     let evaluated = evaluate(&route("other", spec), &FakeResolver::default());
-    let reason = evaluated.parents[0].unresolved.as_ref().unwrap().reason;
+    let reason = evaluated.parents[0]
+        .unresolved_refs
+        .as_ref()
+        .unwrap()
+        .reason;
     assert_eq!(reason, "BackendNotFound");
     let rule = &evaluated.routes.rules[0];
     assert_eq!(rule.matches[0].path, PathMatch::Prefix("/x".into()));

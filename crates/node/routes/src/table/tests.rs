@@ -133,7 +133,7 @@ fn methods_headers_and_queries_narrow_a_path() {
             secure: false,
             host: Host::Any,
         }],
-        hosts: vec![Host::of_gateway(host)],
+        hosts: vec![Host::from_gateway(host)],
         matches: vec![request_match],
         filters: vec![Filter::default()],
         backends: vec![crate::Backend {

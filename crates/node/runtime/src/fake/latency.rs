@@ -55,7 +55,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::fake::{Fake, once_ends};
+    use crate::fake::{Fake, exit_if_once};
     use crate::{ContainerSpec, Runtime as _};
 
     #[tokio::test(start_paused = true)]
@@ -63,8 +63,11 @@ mod tests {
         let step = Duration::from_millis(100);
         let mut times = Vec::new();
         for seed in [1, 1, 2] {
-            let engine =
-                Fake::with_pace(SystemClock::shared(), once_ends, Latency::new(step, seed));
+            let engine = Fake::with_pace(
+                SystemClock::shared(),
+                exit_if_once,
+                Latency::new(step, seed),
+            );
             let begun = Instant::now();
             assert!(engine.image("web").await.unwrap().is_none());
             engine.pull("web", None).await.unwrap();

@@ -12,8 +12,8 @@ use futures::future::BoxFuture;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_state::{Applied, Object, State, Store};
 use kontiki_storage::{
-    DataDir, Done, Encryptor, Entry, Error, Identity, LogId, LogStore, Manifest, Meta, Receiver,
-    SnapshotDir, StateStore, Vote,
+    DataDir, Done, Encryptor, Entry, Error, Identity, IncomingSnapshot, LogId, LogStore, Manifest,
+    Meta, SnapshotDir, StateStore, Vote,
 };
 
 use super::{
@@ -40,7 +40,7 @@ pub(crate) fn open(config: &Config) -> Result<Disk, StartError> {
         replica_id: config.replica_id,
     };
     let open_dir = || {
-        let encryptor = Encryptor::open(&config.sealing)?;
+        let encryptor = Encryptor::open(&config.encryption)?;
         load(DataDir::open(&config.data_dir, &identity)?.with_encryptor(encryptor))
     };
     open_dir().map_err(|error| StartError::Storage(error.to_string()))
@@ -51,13 +51,13 @@ pub(crate) fn load(dir: DataDir) -> Result<Disk, Box<dyn std::error::Error + Sen
     let log = LogStore::open(&dir)?;
     let state = StateStore::open(&dir)?;
     let meta = state.meta();
-    let store = Store::new(State::load(meta.origin, state.objects()?)?);
+    let store = Store::new(State::load(meta.position, state.objects()?)?);
     let snapshot = SnapshotDir::newest(&dir)?.map(shared);
     // Saved only after everything could be read: a new keyring must not replace a missing one that the data needs.
     let encryptor = dir.encryptor().clone();
     encryptor.save()?;
     if log.last().is_none() && meta.applied.is_none() {
-        encryptor.settle(encryptor.epoch())?;
+        encryptor.finish_migration(encryptor.epoch())?;
     }
     let files = Files { dir, log, state };
     Ok(Disk {
@@ -160,7 +160,7 @@ impl StateStorage for Files {
     }
 
     fn receive_snapshot(&self, manifest: Manifest) -> Result<Box<dyn SnapshotReceiver>, Error> {
-        let receiver = Receiver::begin(&self.dir, manifest, SystemRandom.bits())?;
+        let receiver = IncomingSnapshot::begin(&self.dir, manifest, SystemRandom.bits())?;
         Ok(Box::new(receiver))
     }
 
@@ -193,13 +193,13 @@ impl StoredSnapshot for SnapshotDir {
     }
 }
 
-impl SnapshotReceiver for Receiver {
+impl SnapshotReceiver for IncomingSnapshot {
     fn write(&mut self, chunk: &Chunk) -> Result<(), Error> {
-        self.chunk(&chunk.file, chunk.offset, &chunk.data, chunk.sum)
+        self.write_chunk(&chunk.file, chunk.offset, &chunk.data, chunk.sum)
     }
 
     fn finish(self: Box<Self>) -> Result<Snapshot, Error> {
-        Receiver::finish(*self).map(shared)
+        IncomingSnapshot::finish(*self).map(shared)
     }
 }
 

@@ -79,7 +79,7 @@ async fn has_exited(replica: &Replica, term: Term, leader: ReplicaId) -> bool {
         if !is_term(replica, term) {
             return false;
         }
-        if replica.transport.has_ended(&peer).await {
+        if replica.transport.has_exited(&peer).await {
             return true;
         }
         sleep(PROBE_PAUSE).await;

@@ -108,7 +108,7 @@ impl Client {
 
     fn with_metadata<T>(&self, message: T) -> tonic::Request<T> {
         let mut request = super::request(message, &self.cluster_id);
-        if let Some(context) = trace::header().and_then(|header| header.parse().ok()) {
+        if let Some(context) = trace::traceparent().and_then(|header| header.parse().ok()) {
             request.metadata_mut().insert(trace::HEADER, context);
         }
         request
@@ -138,7 +138,7 @@ impl Transport for Client {
         };
         let is_frequent = matches!(request.kind, RequestKind::Propose | RequestKind::ReadIndex);
         // Trace contexts are sent in the metadata of single requests.
-        if is_frequent && trace::header().is_none() {
+        if is_frequent && trace::traceparent().is_none() {
             return exchange.send(message, limit).boxed();
         }
         let message = self.with_metadata(message);
@@ -224,7 +224,7 @@ impl Transport for Client {
         .boxed()
     }
 
-    fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool> {
+    fn has_exited(&self, to: &Peer) -> BoxFuture<'static, bool> {
         let endpoint = to.endpoint.clone();
         async move { refuses_connections(&endpoint).await }.boxed()
     }

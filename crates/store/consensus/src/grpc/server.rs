@@ -133,7 +133,8 @@ impl PeerService for Server {
         let context = context.as_ref().and_then(|context| context.to_str().ok());
         let responding = self.inbound.request(from, request);
         let describe = || format!("{kind:?} of replica {from}");
-        let response = trace::follow(context, "peer request", describe, responding).await;
+        let response =
+            trace::remote_child_span(context, "peer request", describe, responding).await;
         let payload = response.map_err(status)?;
         Ok(Response::new(proto::PeerResponse { payload }))
     }

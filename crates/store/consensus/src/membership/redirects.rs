@@ -94,9 +94,9 @@ impl Transport for Redirects {
             .install_snapshot(to, vote, keyring, snapshot, timeout)
     }
 
-    fn has_ended(&self, to: &Peer) -> BoxFuture<'static, bool> {
+    fn has_exited(&self, to: &Peer) -> BoxFuture<'static, bool> {
         let moved = self.resolve(to);
-        self.direct.has_ended(moved.as_ref().unwrap_or(to))
+        self.direct.has_exited(moved.as_ref().unwrap_or(to))
     }
 
     fn call(

@@ -138,7 +138,7 @@ async fn send(replica: &Replica, batch: Vec<Item>) {
             let context = batch.first().and_then(|first| first.trace.as_deref());
             let describe = || format!("to replica {}", peer.id);
             let sending = async { replica.transport.request(&peer, request, longest).await };
-            trace::follow(context, "forward", describe, sending).await
+            trace::remote_child_span(context, "forward", describe, sending).await
         }
         None => Err(TransportError::NotSent(
             "the leader is not a member".to_owned(),

@@ -6,9 +6,9 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kontiki_consensus::{Config, Consensus, PeerTls, Retention, Sealing, Timing};
+use kontiki_consensus::{Config, Consensus, EncryptionConfig, PeerTls, Retention, Timing};
 use kontiki_replication::{Lane, Member, ProposeError, ReplicaId};
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 use kontiki_state::{Header, Key, Op, OpResult, Proposal};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use tempfile::TempDir;
@@ -129,15 +129,15 @@ impl Cluster {
             peer_tls: self.pki.replica(id),
             timing: self.timing,
             retention: self.retention,
-            sealing: self.encryption_config(id),
+            encryption: self.encryption_config(id),
         }
     }
 
     /// Encrypts ConfigMaps, which are the only objects that these tests write.
-    pub fn encryption_config(&self, id: ReplicaId) -> Sealing {
-        Sealing {
+    pub fn encryption_config(&self, id: ReplicaId) -> EncryptionConfig {
+        EncryptionConfig {
             keyring: self.root.path().join("keys").join(id.to_string()),
-            resources: Resources::exactly(["configmaps"]),
+            resources: ResourceSet::from_names(["configmaps"]),
         }
     }
 

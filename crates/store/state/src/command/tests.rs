@@ -181,7 +181,7 @@ fn proposals_beyond_the_limits_are_rejected() {
         bytes,
     }]);
     assert!(matches!(
-        big.admissible(),
+        big.check_limits(),
         Err(DecodeError::TooLarge { .. })
     ));
     let uid = "u".repeat(limits::PROPOSAL_BYTES);
@@ -190,7 +190,7 @@ fn proposals_beyond_the_limits_are_rejected() {
         pre: Precondition::uid(uid.as_str()),
     }]);
     assert!(matches!(
-        padded.admissible(),
+        padded.check_limits(),
         Err(DecodeError::TooLarge { .. })
     ));
     let committed = Command::Batch {
@@ -208,7 +208,7 @@ fn proposals_beyond_the_limits_are_rejected() {
     };
     let nameless = Proposal::batch(vec![nameless]);
     assert!(matches!(
-        nameless.admissible(),
-        Err(DecodeError::Refused(_))
+        nameless.check_limits(),
+        Err(DecodeError::Invalid(_))
     ));
 }

@@ -57,8 +57,7 @@ impl State {
 
 impl Snapshot {
     /// Dry-runs `ops` as a transaction. Returns the index and the result of the first operation that would fail.
-    #[deprecated = "refusal=>first_failure later 355980027"]
-    pub fn refusal(&self, ops: &[Op]) -> Option<(usize, OpResult)> {
+    pub fn first_failure(&self, ops: &[Op]) -> Option<(usize, OpResult)> {
         let mut written = BTreeSet::new();
         ops.iter().enumerate().find_map(|(idx, op)| {
             let current = self.get(op.key());

@@ -231,7 +231,7 @@ fn changes_are_the_net_effect_of_an_entry() {
         (&key("a"), "u2")
     );
     assert_eq!(applied.deletes, [key("c"), key("b")]);
-    assert_eq!(applied.origin.revision, 7);
+    assert_eq!(applied.position.revision, 7);
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
         for _ in 0..60 {
             let ops: Vec<Op> = (0..=random.below(4)).map(|_| random_op(&random)).collect();
             let atomic = random.below(2) == 0;
-            let refusal = one.0.snapshot().refusal(&ops);
+            let refusal = one.0.snapshot().first_failure(&ops);
             let proposal = Proposal {
                 ops,
                 atomic,
@@ -333,10 +333,10 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
         }
         assert_eq!(one.0.hash(), two.0.hash());
         let objects = disk.values().map(|bytes| Object::decode(bytes).unwrap());
-        let loaded = State::load(one.0.origin(), objects).unwrap();
+        let loaded = State::load(one.0.position(), objects).unwrap();
         loaded.validate().unwrap();
         assert_eq!(loaded.hash(), one.0.hash());
-        let floor = loaded.origin().revision;
+        let floor = loaded.position().revision;
         assert_eq!(loaded.events_since("pods", 0, 9).unwrap_err().oldest, floor);
     }
 }
@@ -352,7 +352,7 @@ fn inconsistent_stored_objects_are_rejected() {
             Bytes::from_static(b"{}"),
         )
     };
-    let position = Origin {
+    let position = StatePosition {
         revision: 5,
         compacted: 0,
         index: 9,

@@ -11,13 +11,11 @@ use serde_json::{Map, Result, Value};
 
 /// The members of a JSON object, sorted by name as in canonical JSON.
 #[derive(Debug, Default, Serialize)]
-#[deprecated = "Members=>JsonMembers later 355980028"]
-pub struct Members<'a>(BTreeMap<String, Cow<'a, RawValue>>);
+pub struct JsonMembers<'a>(BTreeMap<String, Cow<'a, RawValue>>);
 
-impl<'a> Members<'a> {
+impl<'a> JsonMembers<'a> {
     /// Splits a JSON object into its members, without decoding their values.
-    #[deprecated = "of=>parse later 355980029"]
-    pub fn of(text: &'a [u8]) -> Result<Self> {
+    pub fn parse(text: &'a [u8]) -> Result<Self> {
         let members: BTreeMap<String, &'a RawValue> = serde_json::from_slice(text)?;
         Ok(Self(
             members
@@ -36,8 +34,7 @@ impl<'a> Members<'a> {
     }
 
     /// Decodes all members except one.
-    #[deprecated = "without=>value_without later 355980031"]
-    pub fn without(&self, name: &str) -> Result<Value> {
+    pub fn value_without(&self, name: &str) -> Result<Value> {
         let mut others = Map::new();
         for (other, text) in self.0.iter().filter(|(other, _)| *other != name) {
             others.insert(other.clone(), serde_json::from_str(text.get())?);
@@ -53,16 +50,15 @@ impl<'a> Members<'a> {
     }
 
     /// Edits a member that is itself an object. A missing one starts out empty.
-    #[deprecated = "within=>edit later 355980030"]
-    pub fn within(
+    pub fn edit(
         &mut self,
         name: &str,
-        change: impl FnOnce(&mut Members<'_>) -> Result<()>,
+        change: impl FnOnce(&mut JsonMembers<'_>) -> Result<()>,
     ) -> Result<()> {
         let text = self.0.remove(name);
         let mut members = match &text {
-            Some(text) => Members::of(text.get().as_bytes())?,
-            None => Members::default(),
+            Some(text) => JsonMembers::parse(text.get().as_bytes())?,
+            None => JsonMembers::default(),
         };
         change(&mut members)?;
         self.set(name, &members)
@@ -81,18 +77,18 @@ mod tests {
     #[test]
     fn unchanged_members_are_preserved_byte_for_byte() {
         let stored = br#"{"kind":"Pod","metadata":{"name":"a"},"spec":{"x":[1.50,"\u0041"]}}"#;
-        let mut members = Members::of(stored).unwrap();
+        let mut members = JsonMembers::parse(stored).unwrap();
         assert_eq!(members.bytes().unwrap(), &stored[..]);
         let others = serde_json::json!({"kind": "Pod", "metadata": {"name": "a"}});
-        assert_eq!(members.without("spec").unwrap(), others);
+        assert_eq!(members.value_without("spec").unwrap(), others);
         assert_eq!(members.value("status").unwrap(), Value::Null);
 
-        members.within("spec", |spec| spec.set("a", "b")).unwrap();
+        members.edit("spec", |spec| spec.set("a", "b")).unwrap();
         members
-            .within("status", |status| status.set("n", &1))
+            .edit("status", |status| status.set("n", &1))
             .unwrap();
         let changed = r#"{"kind":"Pod","metadata":{"name":"a"},"spec":{"a":"b","x":[1.50,"\u0041"]},"status":{"n":1}}"#;
         assert_eq!(members.bytes().unwrap(), changed);
-        assert!(Members::of(b"[]").is_err());
+        assert!(JsonMembers::parse(b"[]").is_err());
     }
 }

@@ -22,7 +22,7 @@ fn sample_from(root: &Path, dir: DataDir, keys: Keys) -> (PathBuf, u64) {
         );
     }
     let snapshot = SnapshotDir::build(&dir, &store, "archive", None).unwrap();
-    let bytes: Vec<u8> = pieces(&snapshot, "old", 77, keys)
+    let bytes: Vec<u8> = encode(&snapshot, "old", 77, keys)
         .flat_map(|piece| piece.unwrap())
         .collect();
     let path = root.join("archive");
@@ -34,12 +34,12 @@ fn keys() -> Keys {
     Keys::from([("api-ca.key".to_owned(), "secret".to_owned())])
 }
 
-fn target() -> Restore {
+fn target() -> RestoreOptions {
     let identity = Identity {
         cluster_id: "new".into(),
         replica_id: 9,
     };
-    Restore {
+    RestoreOptions {
         identity,
         revision_step: 1_000_000,
     }
@@ -61,17 +61,17 @@ fn restores_into_an_empty_directory_with_a_later_revision() {
     })
     .unwrap();
     assert_eq!(restored, keys());
-    let (dir, identity) = DataDir::existing(&root).unwrap();
+    let (dir, identity) = DataDir::open_existing(&root).unwrap();
     assert_eq!(identity, target().identity);
     let store = StateStore::open(&dir).unwrap();
     let meta = store.meta();
-    assert_eq!(meta.origin.revision, revision + 1_000_000);
+    assert_eq!(meta.position.revision, revision + 1_000_000);
     assert_eq!(
-        meta.origin.compacted, meta.origin.revision,
+        meta.position.compacted, meta.position.revision,
         "older history must count as compacted"
     );
     assert_eq!(meta.membership, "alone since 5");
-    let state = State::load(meta.origin, store.objects().unwrap()).unwrap();
+    let state = State::load(meta.position, store.objects().unwrap()).unwrap();
     state.validate().unwrap();
     assert_eq!(state.snapshot().count("configmaps"), 5);
     let log = LogStore::open(&dir).unwrap();
@@ -123,13 +123,13 @@ fn bit_flips_and_truncation_are_detected() {
 #[test]
 fn encrypted_archive_includes_its_keys_and_is_restored_encrypted() {
     let temp = tempfile::tempdir().unwrap();
-    let encryptor = Encryptor::in_memory(Resources::exactly(["configmaps"]));
+    let encryptor = Encryptor::in_memory(ResourceSet::from_names(["configmaps"]));
     let source = dir(&temp.path().join("source")).with_encryptor(encryptor.clone());
-    let keys = Keys::from([(KEYRING.to_owned(), encryptor.export())]);
+    let keys = Keys::from([(KEYRING_FILE.to_owned(), encryptor.export())]);
     let (path, _) = sample_from(temp.path(), source, keys);
     let root = temp.path().join("restored");
     restore(&path, &root, &target(), |_| Bytes::new()).unwrap();
-    let (dir, _) = DataDir::existing(&root).unwrap();
+    let (dir, _) = DataDir::open_existing(&root).unwrap();
     let error = StateStore::open(&dir).unwrap().objects().unwrap_err();
     let key = encryptor.keys()[0].id.to_string();
     assert!(error.to_string().contains(&key), "{error}");
@@ -137,7 +137,7 @@ fn encrypted_archive_includes_its_keys_and_is_restored_encrypted() {
     assert_eq!(store.objects().unwrap().len(), 5);
 
     let dir = crate::state::tests::dir(&temp.path().join("2"));
-    let encryptor = Encryptor::in_memory(Resources::exactly(["configmaps"]));
+    let encryptor = Encryptor::in_memory(ResourceSet::from_names(["configmaps"]));
     let (path, _) = sample_from(temp.path(), dir.with_encryptor(encryptor), Keys::new());
     let root = temp.path().join("without");
     let error = restore(&path, &root, &target(), |_| Bytes::new()).unwrap_err();

@@ -11,7 +11,7 @@
 
 use std::path::Path;
 
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 
 use super::cipher::{DataKey, secret_from_hex};
 use super::{CryptoError, KeyId};
@@ -49,7 +49,7 @@ impl Keyring {
     }
 
     /// The value of `settled` once all records comply with the configuration.
-    pub(super) fn migration_target(&self, resources: &Resources) -> String {
+    pub(super) fn migration_target(&self, resources: &ResourceSet) -> String {
         format!("{} {resources}", self.current_key().id)
     }
 
@@ -75,7 +75,7 @@ impl Keyring {
     }
 
     /// Drops all keys but the current one.
-    pub(super) fn finish_migration(&mut self, resources: &Resources) {
+    pub(super) fn finish_migration(&mut self, resources: &ResourceSet) {
         self.keys.truncate(1);
         self.settled = Some(self.migration_target(resources));
     }
@@ -155,7 +155,7 @@ mod tests {
         let mut ring = sample();
         let path = Path::new("ring");
         assert_eq!(Keyring::decode(path, &ring.encode()).unwrap(), ring);
-        ring.finish_migration(&Resources::default());
+        ring.finish_migration(&ResourceSet::default());
         assert_eq!(ring.keys.len(), 1);
         let text = ring.encode();
         assert_eq!(Keyring::decode(path, &text).unwrap(), ring);

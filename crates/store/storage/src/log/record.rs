@@ -125,7 +125,7 @@ pub(super) fn decode_meta<T: DeserializeOwned>(path: &Path, bytes: &[u8]) -> Res
 
 #[cfg(test)]
 mod tests {
-    use kontiki_state::resource_set::Resources;
+    use kontiki_state::resource_set::ResourceSet;
 
     use super::*;
 
@@ -135,7 +135,7 @@ mod tests {
         let payload = Bytes::from_static(b"the payload \x07secrets");
         let entry = Entry { id, payload };
         let path = Path::new("log");
-        let encryptor = Encryptor::in_memory(Resources::default());
+        let encryptor = Encryptor::in_memory(ResourceSet::default());
         for encryptor in [Encryptor::disabled(), encryptor] {
             let good = encode(&encryptor, &entry);
             assert_eq!(decode(&encryptor, path, &key(42), &good).unwrap(), entry);
@@ -153,7 +153,7 @@ mod tests {
             }
             assert!(is_up_to_date(&encryptor, &entry, &good));
             assert!(!is_up_to_date(
-                &Encryptor::in_memory(Resources::default()),
+                &Encryptor::in_memory(ResourceSet::default()),
                 &entry,
                 &good
             ));
@@ -162,7 +162,7 @@ mod tests {
 
     #[test]
     fn encrypted_payload_is_bound_to_its_index_and_term() {
-        let encryptor = Encryptor::in_memory(Resources::default());
+        let encryptor = Encryptor::in_memory(ResourceSet::default());
         let id = LogId { term: 7, index: 42 };
         let payload = Bytes::from_static(b"the payload \x07secrets");
         let good = encode(&encryptor, &Entry { id, payload });
@@ -173,7 +173,7 @@ mod tests {
         moved[1..CHECKSUM_END].copy_from_slice(&sum.to_be_bytes());
         let error = decode(&encryptor, Path::new("log"), &key(42), &moved).unwrap_err();
         assert!(error.to_string().contains("cannot be decrypted"), "{error}");
-        let other = Encryptor::in_memory(Resources::default());
+        let other = Encryptor::in_memory(ResourceSet::default());
         let error = decode(&other, Path::new("log"), &key(42), &good).unwrap_err();
         assert!(matches!(error, Error::KeyMissing { .. }), "{error}");
     }

@@ -7,7 +7,7 @@ use rocksdb::{DB, WriteBatch};
 
 use super::writer::Request;
 use super::{LogStore, Shared, record};
-use crate::state::reencrypt::Tally;
+use crate::state::reencrypt::KeyUsage;
 use crate::{Error, range};
 
 /// Receives the index at which to continue; `None` at the end.
@@ -33,9 +33,8 @@ impl LogStore {
     }
 
     /// Counts the entries by encryption key.
-    #[deprecated = "tally=>key_usage later 355980056"]
-    pub fn tally(&self) -> Result<Tally, Error> {
-        let mut usage = Tally::default();
+    pub fn key_usage(&self) -> Result<KeyUsage, Error> {
+        let mut usage = KeyUsage::default();
         self.shared.with_db(|db| {
             for item in range::read(db, &record::key(0), record::END) {
                 let (_, value) = item.map_err(Error::database(&self.shared.path))?;

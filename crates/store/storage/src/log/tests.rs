@@ -3,10 +3,10 @@
 use std::sync::mpsc;
 
 use bytes::Bytes;
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 
 use super::*;
-use crate::Sealing;
+use crate::EncryptionConfig;
 use crate::state::tests::dir;
 
 fn entries(term: u64, range: Range<u64>) -> Vec<Entry> {
@@ -333,9 +333,9 @@ fn lost_vote_gap_and_corruption_are_rejected() {
     assert_rejected("missing beside a log");
 }
 
-fn encrypted_dir(root: &Path, resources: Resources) -> DataDir {
+fn encrypted_dir(root: &Path, resources: ResourceSet) -> DataDir {
     let keyring = root.join("keys").join("ring");
-    let encryptor = Encryptor::open(&Sealing { keyring, resources }).unwrap();
+    let encryptor = Encryptor::open(&EncryptionConfig { keyring, resources }).unwrap();
     encryptor.save().unwrap();
     dir(root).with_encryptor(encryptor)
 }
@@ -380,15 +380,15 @@ fn entries_are_encrypted_and_reencrypted_after_a_key_rotation() {
     );
     drop(log);
 
-    let dir = encrypted_dir(&temp.path().join("1"), Resources::default());
+    let dir = encrypted_dir(&temp.path().join("1"), ResourceSet::default());
     let (encryptor, log) = (dir.encryptor().clone(), LogStore::open(&dir).unwrap());
     wait(|done| log.append(mixed(10..20), done));
-    let usage = log.tally().unwrap();
-    assert_eq!(usage.sealed, [(encryptor.keys()[0].id, 5)].into());
+    let usage = log.key_usage().unwrap();
+    assert_eq!(usage.encrypted, [(encryptor.keys()[0].id, 5)].into());
     reencrypt_all(&log);
     log.compact_entries().unwrap();
     assert_eq!(
-        log.tally().unwrap().sealed,
+        log.key_usage().unwrap().encrypted,
         [(encryptor.keys()[0].id, 10)].into()
     );
     assert!(
@@ -404,40 +404,40 @@ fn entries_are_encrypted_and_reencrypted_after_a_key_rotation() {
     wait(|done| log.append(mixed(20..22), done));
     reencrypt_all(&log);
     assert_eq!(
-        log.tally().unwrap().sealed,
+        log.key_usage().unwrap().encrypted,
         [(encryptor.keys()[0].id, 11)].into()
     );
-    assert!(encryptor.settle(encryptor.epoch()).unwrap());
+    assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
     assert_eq!(log.entries(0..99, usize::MAX).unwrap(), mixed(0..22));
     log.close();
     drop(log);
-    let dir = encrypted_dir(&temp.path().join("1"), Resources::default());
+    let dir = encrypted_dir(&temp.path().join("1"), ResourceSet::default());
     let log = LogStore::open(&dir).unwrap();
-    assert!(dir.encryptor().is_settled());
+    assert!(dir.encryptor().is_migrated());
     assert_eq!(log.entries(0..99, usize::MAX).unwrap(), mixed(0..22));
     log.close();
     drop(log);
 
-    let off = encrypted_dir(&temp.path().join("1"), Resources::NONE);
+    let off = encrypted_dir(&temp.path().join("1"), ResourceSet::NONE);
     let log = LogStore::open(&off).unwrap();
-    assert!(!off.encryptor().is_settled());
+    assert!(!off.encryptor().is_migrated());
     reencrypt_all(&log);
-    assert!(log.tally().unwrap().sealed.is_empty());
+    assert!(log.key_usage().unwrap().encrypted.is_empty());
     assert_eq!(log.entries(0..99, usize::MAX).unwrap(), mixed(0..22));
 }
 
 #[test]
 fn missing_key_is_named_in_the_error() {
     let temp = tempfile::tempdir().unwrap();
-    let dir = encrypted_dir(temp.path(), Resources::default());
+    let dir = encrypted_dir(temp.path(), ResourceSet::default());
     let log = LogStore::open(&dir).unwrap();
     wait(|done| log.append(mixed(0..1), done));
     log.close();
     drop(log);
     let keyring = temp.path().join("keys").join("ring");
     std::fs::remove_file(&keyring).unwrap();
-    let resources = Resources::default();
-    let fresh = Encryptor::open(&Sealing {
+    let resources = ResourceSet::default();
+    let fresh = Encryptor::open(&EncryptionConfig {
         keyring: keyring.clone(),
         resources,
     })

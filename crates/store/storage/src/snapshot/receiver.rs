@@ -8,8 +8,7 @@ use super::{INCOMING, Manifest, SnapshotDir, finish};
 use crate::{DataDir, Error, files};
 
 /// A snapshot that is being received. If this is dropped before `finish`, its files are deleted.
-#[deprecated = "Receiver=>IncomingSnapshot later 355980065"]
-pub struct Receiver {
+pub struct IncomingSnapshot {
     dir: DataDir,
     path: PathBuf,
     manifest: Manifest,
@@ -19,7 +18,7 @@ pub struct Receiver {
     finished: bool,
 }
 
-impl Receiver {
+impl IncomingSnapshot {
     /// Prepares to receive the files of a manifest. `tag` distinguishes concurrent transfers.
     pub fn begin(dir: &DataDir, manifest: Manifest, tag: u64) -> Result<Self, Error> {
         let path = dir.snapshots().join(format!("{INCOMING}{tag:016x}"));
@@ -37,8 +36,13 @@ impl Receiver {
     }
 
     /// Writes the next chunk. Chunks must arrive in the manifest's order, without gaps.
-    #[deprecated = "chunk=>write_chunk later 355980066"]
-    pub fn chunk(&mut self, name: &str, offset: u64, data: &[u8], sum: u32) -> Result<(), Error> {
+    pub fn write_chunk(
+        &mut self,
+        name: &str,
+        offset: u64,
+        data: &[u8],
+        sum: u32,
+    ) -> Result<(), Error> {
         let path = self.path.clone();
         let damaged = |reason: &str| Error::damaged(&path, format!("{name}: {reason}"));
         if crc32fast::hash(data) != sum {
@@ -110,7 +114,7 @@ impl Receiver {
     }
 }
 
-impl Drop for Receiver {
+impl Drop for IncomingSnapshot {
     fn drop(&mut self) {
         if !self.finished {
             let _ = files::remove(&self.path);

@@ -21,14 +21,14 @@ fn sample(root: &Path) -> (DataDir, SnapshotDir) {
 }
 
 fn send(from: &SnapshotDir, to: &DataDir, damage: Option<usize>) -> Result<SnapshotDir, Error> {
-    let mut receiver = Receiver::begin(to, from.manifest().clone(), 7)?;
+    let mut receiver = IncomingSnapshot::begin(to, from.manifest().clone(), 7)?;
     for (n, chunk) in from.chunks().enumerate() {
         let (name, offset, mut bytes) = chunk?;
         let sum = crc32fast::hash(&bytes);
         if damage == Some(n) {
             bytes[0] ^= 1;
         }
-        receiver.chunk(&name, offset, &bytes, sum)?;
+        receiver.write_chunk(&name, offset, &bytes, sum)?;
     }
     receiver.finish()
 }
@@ -51,7 +51,7 @@ fn snapshot_is_transferred_in_chunks() {
         "dropping an old handle must not delete the new directory"
     );
     assert!(
-        SnapshotDir::is_alone(&target).unwrap(),
+        SnapshotDir::is_only_snapshot(&target).unwrap(),
         "a snapshot that is not kept must be deleted with its last handle"
     );
     again.keep();
@@ -68,21 +68,21 @@ fn corrupt_or_incomplete_transfer_is_rejected_and_cleaned_up() {
         let error = send(&snapshot, &target, Some(n)).err().unwrap().to_string();
         assert!(error.contains("checksum mismatch"), "{error}");
     }
-    let mut receiver = Receiver::begin(&target, snapshot.manifest().clone(), 1).unwrap();
+    let mut receiver = IncomingSnapshot::begin(&target, snapshot.manifest().clone(), 1).unwrap();
     let (name, offset, bytes) = snapshot.chunks().next().unwrap().unwrap();
     assert!(
         receiver
-            .chunk("../evil", 0, b"", crc32fast::hash(b""))
+            .write_chunk("../evil", 0, b"", crc32fast::hash(b""))
             .is_err()
     );
     assert!(
         receiver
-            .chunk(&name, offset + 1, &bytes, crc32fast::hash(&bytes))
+            .write_chunk(&name, offset + 1, &bytes, crc32fast::hash(&bytes))
             .is_err()
     );
-    let mut receiver = Receiver::begin(&target, snapshot.manifest().clone(), 1).unwrap();
+    let mut receiver = IncomingSnapshot::begin(&target, snapshot.manifest().clone(), 1).unwrap();
     receiver
-        .chunk(&name, offset, &bytes, crc32fast::hash(&bytes))
+        .write_chunk(&name, offset, &bytes, crc32fast::hash(&bytes))
         .unwrap();
     assert!(
         receiver

@@ -98,7 +98,7 @@ pub(super) fn is_up_to_date(encryptor: &Encryptor, key: &[u8], record: &[u8]) ->
 }
 
 pub(super) fn should_encrypt(encryptor: &Encryptor, key: &[u8]) -> bool {
-    encryptor.resources().contain(&resource(key))
+    encryptor.resources().contains(&resource(key))
 }
 
 /// The resource part of a database key.

@@ -18,18 +18,16 @@ type Keys = Vec<Vec<u8>>;
 
 /// The number of records for each encryption key.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[deprecated = "Tally=>KeyUsage later 355980051"]
-pub struct Tally {
-    #[deprecated = "sealed=>encrypted later 355980052"]
-    pub sealed: BTreeMap<KeyId, u64>,
+pub struct KeyUsage {
+    pub encrypted: BTreeMap<KeyId, u64>,
     /// Plain records that should be encrypted.
     pub plain: u64,
 }
 
-impl Tally {
+impl KeyUsage {
     pub(crate) fn count(&mut self, key: Option<KeyId>, should_encrypt: bool) {
         match key {
-            Some(key) => *self.sealed.entry(key).or_default() += 1,
+            Some(key) => *self.encrypted.entry(key).or_default() += 1,
             None => self.plain += u64::from(should_encrypt),
         }
     }
@@ -91,13 +89,12 @@ impl StateStore {
 
     /// Counts the records by encryption key. Reads all records that may be encrypted: those of the configured resources, or
     /// all of them during a migration.
-    #[deprecated = "tally=>key_usage later 355980053"]
-    pub fn tally(&self) -> Result<Tally, Error> {
+    pub fn key_usage(&self) -> Result<KeyUsage, Error> {
         let _working = self.0.working.lock();
         self.flush();
         let db = self.shared_db()?;
-        let mut usage = Tally::default();
-        for (start, end) in self.ranges(self.0.encryptor.is_settled()) {
+        let mut usage = KeyUsage::default();
+        for (start, end) in self.ranges(self.0.encryptor.is_migrated()) {
             for item in range::read(&db, &start, &end) {
                 let (key, value) = item.map_err(Error::database(&self.0.root))?;
                 let is_sensitive = record::should_encrypt(&self.0.encryptor, &key);

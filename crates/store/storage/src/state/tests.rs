@@ -35,7 +35,7 @@ pub(crate) fn create(name: &str, size_bytes: usize) -> Command {
 pub(crate) fn apply(state: &mut State, store: &StateStore, index: u64, command: &Command) {
     let applied = state.apply(index, 1, command);
     let meta = Meta {
-        origin: applied.origin,
+        position: applied.position,
         applied: Some(LogId { term: 1, index }),
         membership: Bytes::from_static(b"members"),
     };
@@ -51,7 +51,7 @@ fn delete(name: &str) -> Command {
 }
 
 fn reload(store: &StateStore) -> State {
-    State::load(store.meta().origin, store.objects().unwrap()).unwrap()
+    State::load(store.meta().position, store.objects().unwrap()).unwrap()
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn installing_a_snapshot_replaces_the_state_atomically() {
     apply(&mut other, &target, 1, &create("gone", 1));
     let (meta, objects) = target.install(&snapshot).unwrap();
     assert_eq!(
-        State::load(meta.origin, objects).unwrap().hash(),
+        State::load(meta.position, objects).unwrap().hash(),
         state.hash()
     );
     assert_eq!(target.needed_from(), 51);

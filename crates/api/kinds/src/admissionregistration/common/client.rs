@@ -1,7 +1,7 @@
 //! Validation of a webhook's `clientConfig`: a URL or a Service reference (upstream `apiserver/pkg/util/webhook`).
 
 use k8s_openapi::api::admissionregistration::v1::{ServiceReference, WebhookClientConfig};
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 
 const DESIRED_FORMAT: &str = "; desired format: https://host[/path]";
@@ -116,7 +116,7 @@ fn validate_service(errors: &mut Errors, field_path: &Path<'_>, service: &Servic
         let detail = format!("port is not valid: {}", messages.join(","));
         errors.invalid(field_path.child("port"), port, detail);
     }
-    validate_path(errors, field_path.child("path"), service.path.given());
+    validate_path(errors, field_path.child("path"), service.path.or_empty());
 }
 
 fn validate_path(errors: &mut Errors, field_path: Path<'_>, path: &str) {

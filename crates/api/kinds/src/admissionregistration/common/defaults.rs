@@ -1,6 +1,6 @@
 //! Defaults for match rules, a policy's match constraints, and webhooks.
 
-use kontiki_apimachinery::json::{Fields, child, each, ensure, or_pointer};
+use kontiki_apimachinery::json::{Fields, child_mut, default_if_null, ensure_object, items_mut};
 use serde_json::Value;
 
 const TIMEOUT_SECONDS: i64 = 10;
@@ -8,21 +8,21 @@ const HTTPS_PORT: i64 = 443;
 
 /// Sets the defaults of each rule in the field `list`.
 pub fn default_rules(parent: &mut Fields, list: &str) {
-    for rule in each(parent, list) {
-        or_pointer(rule, "scope", "*");
+    for rule in items_mut(parent, list) {
+        default_if_null(rule, "scope", "*");
     }
 }
 
 fn default_selectors(parent: &mut Fields) {
-    or_pointer(parent, "matchPolicy", "Equivalent");
+    default_if_null(parent, "matchPolicy", "Equivalent");
     for selector in ["namespaceSelector", "objectSelector"] {
-        ensure(parent, selector);
+        ensure_object(parent, selector);
     }
 }
 
 /// Sets the defaults of a policy's `matchConstraints` or a binding's `matchResources`.
 pub fn default_match_resources(parent: &mut Fields, field: &str) {
-    if let Some(resources) = child(parent, field) {
+    if let Some(resources) = child_mut(parent, field) {
         default_selectors(resources);
         for list in ["resourceRules", "excludeResourceRules"] {
             default_rules(resources, list);
@@ -32,12 +32,12 @@ pub fn default_match_resources(parent: &mut Fields, field: &str) {
 
 /// Sets the defaults that mutating and validating webhooks share.
 pub fn default_webhook(webhook: &mut Fields) {
-    or_pointer(webhook, "failurePolicy", "Fail");
+    default_if_null(webhook, "failurePolicy", "Fail");
     default_selectors(webhook);
-    or_pointer(webhook, "timeoutSeconds", TIMEOUT_SECONDS);
-    let config = child(webhook, "clientConfig");
-    if let Some(service) = config.and_then(|config| child(config, "service")) {
-        or_pointer(service, "port", HTTPS_PORT);
+    default_if_null(webhook, "timeoutSeconds", TIMEOUT_SECONDS);
+    let config = child_mut(webhook, "clientConfig");
+    if let Some(service) = config.and_then(|config| child_mut(config, "service")) {
+        default_if_null(service, "port", HTTPS_PORT);
     }
     default_rules(webhook, "rules");
 }
@@ -46,5 +46,5 @@ pub fn webhooks_mut(configuration: &mut Value) -> impl Iterator<Item = &mut Fiel
     let fields = configuration.as_object_mut();
     fields
         .into_iter()
-        .flat_map(|fields| each(fields, "webhooks"))
+        .flat_map(|fields| items_mut(fields, "webhooks"))
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::MatchCondition;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::names::label_name;
+use kontiki_apimachinery::names::validate_label_key;
 use kontiki_cel::{Environment, admission};
 
 const MAX_CONDITIONS: usize = 64;
@@ -23,7 +23,8 @@ pub fn validate(
     for (path, condition) in path.items(conditions) {
         if condition.expression.trim().is_empty() {
             errors.required(path.child("expression"), "");
-        } else if let Err(error) = admission::condition(&condition.expression, environment) {
+        } else if let Err(error) = admission::compile_condition(&condition.expression, environment)
+        {
             let expression = condition.expression.as_str();
             errors.invalid(path.child("expression"), expression, error.detail());
         }
@@ -32,7 +33,7 @@ pub fn validate(
             errors.required(name_path, "");
             continue;
         }
-        label_name(errors, name_path, &condition.name);
+        validate_label_key(errors, name_path, &condition.name);
         if !names.insert(condition.name.as_str()) {
             errors.duplicate(name_path, condition.name.as_str());
         }

@@ -14,7 +14,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, resources: &Value) {
     let policy = resources["matchPolicy"].as_str();
     match policy {
         None => errors.required(path.child("matchPolicy"), ""),
-        policy => errors.one_of_if(path.child("matchPolicy"), policy, MATCH_POLICIES),
+        policy => errors.one_of_if_set(path.child("matchPolicy"), policy, MATCH_POLICIES),
     }
     for field in ["namespaceSelector", "objectSelector"] {
         match resources.get(field).filter(|value| !value.is_null()) {

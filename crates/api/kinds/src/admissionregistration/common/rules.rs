@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::NamedRuleWithOperations;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 use serde_json::Value;
 
@@ -23,7 +23,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, rules: &[Value]) {
 
 fn validate_rule(errors: &mut Errors, path: &Path<'_>, rule: &NamedRuleWithOperations) {
     let mut seen = BTreeSet::new();
-    let resource_names = rule.resource_names.given();
+    let resource_names = rule.resource_names.or_empty();
     for (path, name) in path.child("resourceNames").items(resource_names) {
         errors.invalid_each(path, name, names::path_segment(name, false));
         if !seen.insert(name) {
@@ -31,27 +31,27 @@ fn validate_rule(errors: &mut Errors, path: &Path<'_>, rule: &NamedRuleWithOpera
         }
     }
     let operations_path = path.child("operations");
-    let operations = rule.operations.given();
+    let operations = rule.operations.or_empty();
     validate_wildcard_alone(errors, operations_path, operations, "operations");
     for (i, operation) in operations.iter().enumerate() {
-        errors.one_of_if(operations_path.index(i), Some(operation), OPERATIONS);
+        errors.one_of_if_set(operations_path.index(i), Some(operation), OPERATIONS);
     }
     validate_wildcard_alone(
         errors,
         path.child("apiGroups"),
-        rule.api_groups.given(),
+        rule.api_groups.or_empty(),
         "API groups",
     );
     let versions_path = path.child("apiVersions");
-    let versions = rule.api_versions.given();
+    let versions = rule.api_versions.or_empty();
     validate_wildcard_alone(errors, versions_path, versions, "API versions");
     for (i, version) in versions.iter().enumerate() {
         if version.is_empty() {
             errors.required(versions_path.index(i), "");
         }
     }
-    validate_resources(errors, &path.child("resources"), rule.resources.given());
-    errors.one_of_if(path.child("scope"), rule.scope.as_deref(), SCOPES);
+    validate_resources(errors, &path.child("resources"), rule.resources.or_empty());
+    errors.one_of_if_set(path.child("scope"), rule.scope.as_deref(), SCOPES);
 }
 
 /// Requires a non-empty list in which `*`, if present, is the only item.

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhook;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{list, same};
-use kontiki_apimachinery::names::fully_qualified;
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{list, semantic_eq};
+use kontiki_apimachinery::names::validate_fully_qualified_name;
 use kontiki_apimachinery::{label_selector, names};
 use kontiki_cel::admission;
 use serde_json::Value;
@@ -70,7 +70,7 @@ impl EnforcedChecks {
                     || webhook.admission_review_versions.is_empty()
             }),
             names: names.len() == old_webhooks.len(),
-            conditions: !same(&conditions(new), &conditions(old)),
+            conditions: !semantic_eq(&conditions(new), &conditions(old)),
         }
     }
 }
@@ -106,14 +106,14 @@ fn validate_webhook(
     raw_rules: &[Value],
     enforced: &EnforcedChecks,
 ) {
-    fully_qualified(errors, path.child("name"), &webhook.name);
+    validate_fully_qualified_name(errors, path.child("name"), &webhook.name);
     rules::validate(errors, &path.child("rules"), raw_rules);
-    errors.one_of_if(
+    errors.one_of_if_set(
         path.child("failurePolicy"),
         webhook.failure_policy.as_deref(),
         FAILURE_POLICIES,
     );
-    errors.one_of_if(
+    errors.one_of_if_set(
         path.child("matchPolicy"),
         webhook.match_policy.as_deref(),
         MATCH_POLICIES,
@@ -131,15 +131,15 @@ fn validate_webhook(
     ] {
         label_selector::validate(errors, &path.child(field), selector.as_ref());
     }
-    errors.one_of_if(
+    errors.one_of_if_set(
         path.child("reinvocationPolicy"),
         webhook.reinvocation_policy.as_deref(),
         &["IfNeeded", "Never"],
     );
     client::validate(errors, &path.child("clientConfig"), &webhook.client_config);
     if enforced.conditions {
-        let conditions = webhook.match_conditions.given();
-        let environment = admission::conditions();
+        let conditions = webhook.match_conditions.or_empty();
+        let environment = admission::webhook_conditions_env();
         match_conditions::validate(
             errors,
             &path.child("matchConditions"),
@@ -163,7 +163,7 @@ fn validate_side_effects(
     if webhook.side_effects.is_empty() {
         errors.required(path, format!("must specify one of {}", allowed.join(", ")));
     } else {
-        errors.one_of_if(path, Some(&webhook.side_effects), allowed);
+        errors.one_of_if_set(path, Some(&webhook.side_effects), allowed);
     }
 }
 

@@ -1,28 +1,29 @@
 //! Checks that all expressions of a policy compile, each with the variables that are available to it.
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicySpec;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_cel::{CompileError, Environment, Program, Type, admission};
 
 use crate::validation::SPEC;
 
 /// Compiles the variables, validations and audit annotations.
 pub(super) fn validate(errors: &mut Errors, spec: &ValidatingAdmissionPolicySpec) {
-    let environment = admission::policy(spec.param_kind.is_some());
+    let environment = admission::policy_env(spec.param_kind.is_some());
     let environment = validate_variables(errors, spec, environment);
     let for_messages = admission::without_authorizer(&environment);
-    for (path, validation) in SPEC.child("validations").items(spec.validations.given()) {
+    for (path, validation) in SPEC.child("validations").items(spec.validations.or_empty()) {
         let source = validation.expression.as_str();
-        let compiled = admission::condition(source, &environment);
+        let compiled = admission::compile_condition(source, &environment);
         check_compiled(errors, path.child("expression"), source, compiled);
-        let source = validation.message_expression.given();
-        let compiled = Program::compile_to(source, &for_messages, &[Type::String]);
+        let source = validation.message_expression.or_empty();
+        let compiled = Program::compile_expecting(source, &for_messages, &[Type::String]);
         check_compiled(errors, path.child("messageExpression"), source, compiled);
     }
     let list_path = SPEC.child("auditAnnotations");
-    for (i, annotation) in spec.audit_annotations.given().iter().enumerate() {
+    for (i, annotation) in spec.audit_annotations.or_empty().iter().enumerate() {
         let source = annotation.value_expression.as_str();
-        let compiled = Program::compile_to(source, &environment, &[Type::String, Type::Null]);
+        let compiled =
+            Program::compile_expecting(source, &environment, &[Type::String, Type::Null]);
         let path = list_path.index(i);
         check_compiled(errors, path.child("valueExpression"), source, compiled);
     }
@@ -34,11 +35,11 @@ fn validate_variables(
     spec: &ValidatingAdmissionPolicySpec,
     mut environment: Environment,
 ) -> Environment {
-    for (item_path, variable) in SPEC.child("variables").items(spec.variables.given()) {
+    for (item_path, variable) in SPEC.child("variables").items(spec.variables.or_empty()) {
         let compiled = Program::compile(&variable.expression, &environment);
         let result_type = compiled
             .as_ref()
-            .map_or(Type::Dyn, |program| program.result().clone());
+            .map_or(Type::Dyn, |program| program.result_type().clone());
         check_compiled(
             errors,
             item_path.child("expression"),

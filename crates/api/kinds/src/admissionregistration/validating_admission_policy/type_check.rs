@@ -4,7 +4,7 @@
 //! Only kinds that the rules name explicitly are checked; wildcards and subresources are skipped.
 
 use kontiki_apimachinery::json::{list, text};
-use kontiki_cel::{Environment, Program, Type, admission, type_of};
+use kontiki_cel::{Environment, Program, Type, admission, type_of_schema};
 use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
 
@@ -82,20 +82,20 @@ fn params_type(policy: &Value, kinds: &Kinds) -> Option<Type> {
         .pointer("/spec/paramKind")
         .filter(|value| !value.is_null())?;
     let kind = kinds.by_gvk(text(param, "/apiVersion"), text(param, "/kind"));
-    Some(kind.map_or(Type::Dyn, |kind| type_of(kind.schema())))
+    Some(kind.map_or(Type::Dyn, |kind| type_of_schema(kind.schema())))
 }
 
 fn environment(policy: &Value, kind: &Kind, params: Option<Type>) -> Environment {
-    let object = type_of(kind.schema());
-    let mut environment = admission::policy(params.is_some())
-        .with("object", object.clone())
-        .with("oldObject", object);
+    let object = type_of_schema(kind.schema());
+    let mut environment = admission::policy_env(params.is_some())
+        .with_variable("object", object.clone())
+        .with_variable("oldObject", object);
     if let Some(params) = params {
-        environment = environment.with("params", params);
+        environment = environment.with_variable("params", params);
     }
     for variable in list(policy, "/spec/variables") {
         let compiled = Program::compile(text(variable, "/expression"), &environment);
-        let result_type = compiled.map_or(Type::Dyn, |program| program.result().clone());
+        let result_type = compiled.map_or(Type::Dyn, |program| program.result_type().clone());
         environment.add_lazy(text(variable, "/name"), result_type);
     }
     environment
@@ -135,8 +135,8 @@ mod tests {
             "status": {"conditions": [{"type": "Established", "status": "True"}], "storedVersions": ["v1"],
                 "acceptedNames": {"plural": "crontabs", "singular": "crontab", "kind": "CronTab", "listKind": "CronTabList"}},
         });
-        let kinds =
-            Kinds::built_in().with([("crontabs.example.com", 1, || Some(definition.clone()))]);
+        let kinds = Kinds::built_in()
+            .with_definitions([("crontabs.example.com", 1, || Some(definition.clone()))]);
         let rules = json!([{"operations": ["*"], "apiGroups": ["example.com"], "apiVersions": ["v1"], "resources": ["crontabs"]}]);
         let policy = json!({"spec": {
             "matchConstraints": {"resourceRules": rules},

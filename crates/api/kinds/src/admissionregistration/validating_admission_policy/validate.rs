@@ -6,10 +6,10 @@ use k8s_openapi::api::admissionregistration::v1::{
     AuditAnnotation, ParamKind, ValidatingAdmissionPolicySpec, Validation, Variable,
 };
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{list, same, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::json::{list, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::names::label_name;
+use kontiki_apimachinery::names::validate_label_key;
 use kontiki_apimachinery::{conditions, names};
 use kontiki_cel::admission;
 use serde_json::Value;
@@ -56,7 +56,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let policy_path = SPEC.child("failurePolicy");
     match spec.failure_policy.as_deref() {
         None => errors.required(policy_path, ""),
-        policy => errors.one_of_if(policy_path, policy, FAILURE_POLICIES),
+        policy => errors.one_of_if_set(policy_path, policy, FAILURE_POLICIES),
     }
     if let Some(kind) = &spec.param_kind {
         validate_param_kind(&mut errors, &SPEC.child("paramKind"), kind);
@@ -78,20 +78,20 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let part = |policy: &Value, field: &str| policy["spec"][field].clone();
         ["paramKind", "matchConditions"]
             .iter()
-            .any(|field| !same(&part(new, field), &part(old, field)))
+            .any(|field| !semantic_eq(&part(new, field), &part(old, field)))
     });
     if conditions_changed {
         let path = SPEC.child("matchConditions");
-        let environment = admission::policy_conditions(spec.param_kind.is_some());
-        let conditions = spec.match_conditions.given();
+        let environment = admission::policy_conditions_env(spec.param_kind.is_some());
+        let conditions = spec.match_conditions.or_empty();
         match_conditions::validate(&mut errors, &path, conditions, &environment);
     }
-    for (path, item) in SPEC.child("variables").items(spec.variables.given()) {
+    for (path, item) in SPEC.child("variables").items(spec.variables.or_empty()) {
         validate_variable(&mut errors, &path, item);
     }
-    validate_validations_and_audit_annotations(&mut errors, Meta::of(new).name(), &spec);
+    validate_validations_and_audit_annotations(&mut errors, Meta::new(new).name(), &spec);
     // An update that leaves the spec alone must not fail on expressions that were accepted earlier.
-    if old.is_none_or(|old| !same(&old["spec"], &new["spec"])) {
+    if old.is_none_or(|old| !semantic_eq(&old["spec"], &new["spec"])) {
         expressions::validate(&mut errors, &spec);
     }
     errors.0
@@ -118,7 +118,7 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
 
 fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, param: &ParamKind) {
     let version_path = path.child("apiVersion");
-    let api_version = param.api_version.given();
+    let api_version = param.api_version.or_empty();
     let parts: Vec<&str> = api_version.split('/').collect();
     match parts.as_slice() {
         [""] => errors.required(version_path, ""),
@@ -132,7 +132,7 @@ fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, param: &ParamKind) 
             errors.invalid(version_path, api_version, detail);
         }
     }
-    let kind = param.kind.given();
+    let kind = param.kind.or_empty();
     let messages = names::dns1035_label(&kind.to_lowercase());
     if kind.is_empty() {
         errors.required(path.child("kind"), "");
@@ -190,7 +190,10 @@ fn validate_validations_and_audit_annotations(
     name: &str,
     spec: &ValidatingAdmissionPolicySpec,
 ) {
-    let (validations, annotations) = (spec.validations.given(), spec.audit_annotations.given());
+    let (validations, annotations) = (
+        spec.validations.or_empty(),
+        spec.audit_annotations.or_empty(),
+    );
     let (validations_path, annotations_path) =
         (SPEC.child("validations"), SPEC.child("auditAnnotations"));
     if validations.is_empty() && annotations.is_empty() {
@@ -219,12 +222,12 @@ fn validate_validation(errors: &mut Errors, path: &Path<'_>, validation: &Valida
     if validation.expression.trim().is_empty() {
         errors.required(path.child("expression"), "expression is not specified");
     }
-    let expression = validation.message_expression.given();
+    let expression = validation.message_expression.or_empty();
     if !expression.is_empty() && expression.trim().is_empty() {
         let detail = "must be non-empty if specified";
         errors.invalid(path.child("messageExpression"), expression, detail);
     }
-    let (message, message_path) = (validation.message.given(), path.child("message"));
+    let (message, message_path) = (validation.message.or_empty(), path.child("message"));
     if !message.is_empty() && message.trim().is_empty() {
         let detail = "message must be non-empty if specified";
         errors.invalid(message_path, message, detail);
@@ -232,7 +235,7 @@ fn validate_validation(errors: &mut Errors, path: &Path<'_>, validation: &Valida
         let detail = "message must not contain line breaks";
         errors.invalid(message_path, message, detail);
     }
-    errors.one_of_if(path.child("reason"), validation.reason.as_deref(), REASONS);
+    errors.one_of_if_set(path.child("reason"), validation.reason.as_deref(), REASONS);
 }
 
 fn validate_audit_annotation(
@@ -246,7 +249,7 @@ fn validate_audit_annotation(
         let detail = "requires metadata.name be non-empty";
         errors.invalid(key_path, annotation.key.as_str(), detail);
     } else {
-        label_name(errors, key_path, &format!("{name}/{}", annotation.key));
+        validate_label_key(errors, key_path, &format!("{name}/{}", annotation.key));
     }
     let expression = annotation.value_expression.trim();
     let expression_path = path.child("valueExpression");

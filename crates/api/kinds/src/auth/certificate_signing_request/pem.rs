@@ -17,14 +17,10 @@ const CERTIFICATE_LABEL: &str = "CERTIFICATE";
 pub struct Request {
     pub common_name: String,
     pub organizations: Vec<String>,
-    #[deprecated = "n_dns_names=>dns_name_count later 592900001"]
-    pub n_dns_names: usize,
-    #[deprecated = "n_emails=>email_count later 592900002"]
-    pub n_emails: usize,
-    #[deprecated = "n_ip_addresses=>ip_address_count later 592900003"]
-    pub n_ip_addresses: usize,
-    #[deprecated = "n_uris=>uri_count later 592900004"]
-    pub n_uris: usize,
+    pub dns_name_count: usize,
+    pub email_count: usize,
+    pub ip_address_count: usize,
+    pub uri_count: usize,
 }
 
 impl Request {
@@ -59,18 +55,17 @@ impl Request {
 
     fn count(&mut self, name: &GeneralName<'_>) {
         match name {
-            GeneralName::DNSName(_) => self.n_dns_names += 1,
-            GeneralName::RFC822Name(_) => self.n_emails += 1,
-            GeneralName::IPAddress(_) => self.n_ip_addresses += 1,
-            GeneralName::URI(_) => self.n_uris += 1,
+            GeneralName::DNSName(_) => self.dns_name_count += 1,
+            GeneralName::RFC822Name(_) => self.email_count += 1,
+            GeneralName::IPAddress(_) => self.ip_address_count += 1,
+            GeneralName::URI(_) => self.uri_count += 1,
             _ => {}
         }
     }
 }
 
 /// The `notAfter` time of the first certificate in a PEM chain, in Unix seconds.
-#[deprecated = "expiration_s=>not_after_unix_s later 592900005"]
-pub fn expiration_s(pem: &[u8]) -> Option<i64> {
+pub fn not_after_unix_s(pem: &[u8]) -> Option<i64> {
     let block = Pem::iter_from_buffer(pem).next()?.ok()?;
     let (_, certificate) = X509Certificate::from_der(&block.contents).ok()?;
     Some(certificate.validity().not_after.timestamp())
@@ -201,7 +196,7 @@ mod tests {
     fn chains_hold_certificates_only() {
         assert_eq!(check_certificates(""), Ok(()));
         assert_eq!(check_certificates(CERTIFICATE), Ok(()));
-        let end_s = expiration_s(&STANDARD.decode(CERTIFICATE).unwrap());
+        let end_s = not_after_unix_s(&STANDARD.decode(CERTIFICATE).unwrap());
         assert_eq!(end_s, Some(4_949_177_909));
         assert_eq!(
             check_certificates(NODE_REQUEST),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use kontiki_apimachinery::field_error::{FieldError, go_quote};
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{difference, list, same, text};
+use kontiki_apimachinery::json::{diff, list, semantic_eq, text};
 use kontiki_apimachinery::names;
 use serde_json::Value;
 
@@ -134,7 +134,7 @@ fn validate_usages(errors: &mut Errors, new: &Value, old: Option<&Value>) {
     }
     if previous.iter().all(|usage| USAGES.contains(usage)) {
         for (i, usage) in usages.iter().enumerate() {
-            errors.one_of_if(path.index(i), Some(usage), USAGES);
+            errors.one_of_if_set(path.index(i), Some(usage), USAGES);
         }
     }
     if !has_duplicates(&previous) {
@@ -265,8 +265,8 @@ fn validate_approval_unchanged(
     if count(&new) > count(&old) {
         let detail = format!("updates may not add a condition of type \"{kind}\"");
         errors.forbidden(path, detail);
-    } else if count(&new) == count(&old) && !same(&new, &old) {
-        let difference = difference(&old, &new);
+    } else if count(&new) == count(&old) && !semantic_eq(&new, &old) {
+        let difference = diff(&old, &new);
         let detail = format!("updates may not modify a condition of type \"{kind}\"\n{difference}");
         errors.forbidden(path, detail);
     }

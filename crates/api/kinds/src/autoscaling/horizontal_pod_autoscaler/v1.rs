@@ -3,7 +3,7 @@
 //! A client that reads v1, changes a field and writes it back loses nothing. Annotations that do not parse are dropped.
 
 use k8s_openapi::api::autoscaling::v1::HorizontalPodAutoscaler;
-use kontiki_apimachinery::json::{Fields, ensure, into_object, list, or_pointer};
+use kontiki_apimachinery::json::{Fields, default_if_null, ensure_object, list, object_mut};
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_scheme::kind::{BuiltIn, Conversion, Hooks, Kind, Subresource};
 use serde_json::{Map, Value, json};
@@ -24,7 +24,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         to_stored,
         fields: &[],
     }),
-    ..BuiltIn::of::<HorizontalPodAutoscaler>()
+    ..BuiltIn::new::<HorizontalPodAutoscaler>()
 });
 
 const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
@@ -42,13 +42,13 @@ const SOURCES: [&str; 5] = [
 ];
 
 fn default(object: &mut Value) {
-    or_pointer(ensure(into_object(object), "spec"), "minReplicas", 1);
+    default_if_null(ensure_object(object_mut(object), "spec"), "minReplicas", 1);
 }
 
 fn from_stored(object: &mut Value) {
     drop_annotations(object);
     let mut preserved: Vec<(&str, Value)> = Vec::new();
-    let spec = ensure(into_object(object), "spec");
+    let spec = ensure_object(object_mut(object), "spec");
     let metrics = spec
         .remove("metrics")
         .unwrap_or_default()
@@ -106,7 +106,7 @@ fn from_stored(object: &mut Value) {
     if preserved.is_empty() {
         return;
     }
-    let annotations = ensure(metadata_mut(object), "annotations");
+    let annotations = ensure_object(metadata_mut(object), "annotations");
     for (name, value) in preserved {
         annotations.insert(name.to_owned(), value.to_string().into());
     }
@@ -122,7 +122,7 @@ fn to_stored(object: &mut Value) {
     let (metrics, behavior) = (preserved(METRICS), preserved(BEHAVIOR));
     let (current, conditions) = (preserved(CURRENT_METRICS), preserved(CONDITIONS));
     drop_annotations(object);
-    let spec = ensure(into_object(object), "spec");
+    let spec = ensure_object(object_mut(object), "spec");
     let mut v2_metrics: Vec<Value> = list(&metrics, "")
         .iter()
         .map(|metric| metric_to_v2(metric, "target"))
@@ -143,7 +143,7 @@ fn to_stored(object: &mut Value) {
     if !has_status && current.is_null() && conditions.is_null() {
         return;
     }
-    let status = ensure(into_object(object), "status");
+    let status = ensure_object(object_mut(object), "status");
     let percent = status.remove("currentCPUUtilizationPercentage");
     if let Some(current) = current.as_array() {
         let current = current.iter().map(|metric| metric_to_v2(metric, "current"));

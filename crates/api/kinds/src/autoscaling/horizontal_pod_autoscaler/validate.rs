@@ -5,7 +5,7 @@ use k8s_openapi::api::autoscaling::v2::{
     MetricSpec, MetricTarget,
 };
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{int, text};
 use kontiki_apimachinery::names::{dns1123_label, path_segment};
 use kontiki_apimachinery::pod::resources::parse;
@@ -49,7 +49,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         |field: &str| old.map(|old| text(old, &format!("/spec/scaleTargetRef/{field}")));
     let target = &spec.scale_target_ref;
     if old_target("kind") != Some(&target.kind)
-        || old_target("apiVersion") != Some(target.api_version.given())
+        || old_target("apiVersion") != Some(target.api_version.or_empty())
     {
         let needs_group = target.kind != "ReplicationController";
         validate_group_version(
@@ -59,7 +59,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             needs_group,
         );
     }
-    for (path, metric) in SPEC.child("metrics").items(spec.metrics.given()) {
+    for (path, metric) in SPEC.child("metrics").items(spec.metrics.or_empty()) {
         validate_metric_spec(&mut errors, &path, metric);
     }
     if let Some(behavior) = &spec.behavior {
@@ -101,7 +101,7 @@ fn validate_group_version(
     reference: &CrossVersionObjectReference,
     needs_group: bool,
 ) {
-    let version = reference.api_version.given();
+    let version = reference.api_version.or_empty();
     let (group, _) = version.split_once('/').unwrap_or_default();
     if version.matches('/').count() > 1 {
         let detail = format!("unexpected GroupVersion string: {version}");
@@ -287,14 +287,14 @@ fn validate_scaling_rules(errors: &mut Errors, path: &Path<'_>, rules: &HPAScali
     }
     let select = rules.select_policy.as_deref();
     let supported = &["Disabled", "Max", "Min"];
-    errors.one_of_if(path.child("selectPolicy"), select, supported);
+    errors.one_of_if_set(path.child("selectPolicy"), select, supported);
     let list_path = path.child("policies");
-    if rules.policies.given().is_empty() {
+    if rules.policies.or_empty().is_empty() {
         errors.required(list_path, "must specify at least one Policy");
     }
-    for (path, policy) in list_path.items(rules.policies.given()) {
+    for (path, policy) in list_path.items(rules.policies.or_empty()) {
         let supported = &["Percent", "Pods"];
-        errors.one_of_if(path.child("type"), Some(&policy.type_), supported);
+        errors.one_of_if_set(path.child("type"), Some(&policy.type_), supported);
         if policy.value <= 0 {
             let detail = "must be greater than zero";
             errors.invalid(path.child("value"), policy.value, detail);

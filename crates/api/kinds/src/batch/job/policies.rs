@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::batch::v1::{
     JobSpec, PodFailurePolicyOnExitCodesRequirement, PodFailurePolicyRule, SuccessPolicy,
 };
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::names;
 
 use super::status::parse_indexes;
@@ -38,7 +38,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
         None => &["Failed", "TerminatingOrFailed"],
     };
     let replacement = spec.pod_replacement_policy.as_deref();
-    errors.one_of_if(path.child("podReplacementPolicy"), replacement, supported);
+    errors.one_of_if_set(path.child("podReplacementPolicy"), replacement, supported);
 }
 
 fn validate_required_enum(errors: &mut Errors, path: Path<'_>, value: &str, supported: &[&str]) {
@@ -66,7 +66,7 @@ fn validate_failure_rule(
     if let Some(codes) = &rule.on_exit_codes {
         validate_exit_codes(errors, &path.child("onExitCodes"), codes, spec);
     }
-    let patterns = rule.on_pod_conditions.given();
+    let patterns = rule.on_pod_conditions.or_empty();
     let list_path = path.child("onPodConditions");
     if patterns.len() > MAX_RULES {
         errors.too_many(list_path, patterns.len(), MAX_RULES);
@@ -74,7 +74,7 @@ fn validate_failure_rule(
     for (path, pattern) in list_path.items(patterns) {
         errors.check(path.child("type"), &pattern.type_, names::qualified_name);
         let statuses = &["False", "True", "Unknown"];
-        let status = pattern.status.given();
+        let status = pattern.status.or_empty();
         validate_required_enum(errors, path.child("status"), status, statuses);
     }
     let detail = match (rule.on_exit_codes.is_some(), patterns.is_empty()) {
@@ -98,7 +98,7 @@ fn validate_exit_codes(
             .template
             .spec
             .iter()
-            .flat_map(|pod| pod.containers.iter().chain(pod.init_containers.given()));
+            .flat_map(|pod| pod.containers.iter().chain(pod.init_containers.or_empty()));
         if !containers.any(|container| container.name == *name) {
             let detail = "must be one of the container or initContainer names in the pod template";
             errors.invalid(path.child("containerName"), name.as_str(), detail);

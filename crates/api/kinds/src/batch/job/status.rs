@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use serde_json::Value;
 
 use crate::validation::{decode_new, decode_old};
@@ -30,7 +30,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
 pub(super) fn is_true(status: &JobStatus, kind: &str) -> bool {
     status
         .conditions
-        .given()
+        .or_empty()
         .iter()
         .any(|condition| condition.type_ == kind && condition.status == "True")
 }
@@ -47,7 +47,7 @@ fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
         ("ready", status.ready),
         ("terminating", status.terminating),
     ] {
-        errors.nonnegative_if(STATUS.child(field), value);
+        errors.nonnegative_if_set(STATUS.child(field), value);
     }
     for (field, new, old) in [
         ("failed", status.failed, old.failed),
@@ -132,7 +132,7 @@ fn validate_finished(errors: &mut Errors, status: &JobStatus) {
         errors.required(STATUS.child("startTime"), detail);
     }
     if let Some(uncounted) = &status.uncounted_terminated_pods
-        && !(uncounted.failed.given().is_empty() && uncounted.succeeded.given().is_empty())
+        && !(uncounted.failed.or_empty().is_empty() && uncounted.succeeded.or_empty().is_empty())
     {
         let path = STATUS.child("uncountedTerminatedPods");
         errors.invalid(path, to_value(uncounted), "must be empty for finished job");
@@ -140,8 +140,8 @@ fn validate_finished(errors: &mut Errors, status: &JobStatus) {
 }
 
 fn validate_indexes(errors: &mut Errors, spec: &JobSpec, status: &JobStatus) {
-    let completed = status.completed_indexes.given();
-    if !completed.is_empty() && spec.completion_mode.given() != "Indexed" {
+    let completed = status.completed_indexes.or_empty();
+    if !completed.is_empty() && spec.completion_mode.or_empty() != "Indexed" {
         let detail = "cannot set non-empty completedIndexes when non-indexed completion mode";
         errors.invalid(STATUS.child("completedIndexes"), completed, detail);
     }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::batch::v1::JobSpec;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::same;
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::json::semantic_eq;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::{label_selector, names};
 use serde_json::Value;
@@ -33,7 +33,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         validate_update(&mut errors, new, old, &spec);
         return errors.0;
     }
-    let meta = Meta::of(new);
+    let meta = Meta::new(new);
     validate_generated_selector(&mut errors, &spec, meta);
     validate_spec_with_selector(&mut errors, &spec);
     if is_indexed(&spec)
@@ -49,7 +49,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 pub fn is_indexed(spec: &JobSpec) -> bool {
-    spec.completion_mode.given() == "Indexed"
+    spec.completion_mode.or_empty() == "Indexed"
 }
 
 /// Unless `manualSelector` is set, the template must carry the labels that make the selector unique.
@@ -118,22 +118,22 @@ pub fn validate_template_spec(errors: &mut Errors, path: &Path<'_>, spec: &JobSp
 }
 
 fn validate_common_fields(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
-    errors.nonnegative_if(path.child("parallelism"), spec.parallelism);
-    errors.nonnegative_if(path.child("completions"), spec.completions);
-    errors.nonnegative_if(
+    errors.nonnegative_if_set(path.child("parallelism"), spec.parallelism);
+    errors.nonnegative_if_set(path.child("completions"), spec.completions);
+    errors.nonnegative_if_set(
         path.child("activeDeadlineSeconds"),
         spec.active_deadline_seconds,
     );
-    errors.nonnegative_if(path.child("backoffLimit"), spec.backoff_limit);
-    errors.nonnegative_if(
+    errors.nonnegative_if_set(path.child("backoffLimit"), spec.backoff_limit);
+    errors.nonnegative_if_set(
         path.child("ttlSecondsAfterFinished"),
         spec.ttl_seconds_after_finished,
     );
-    errors.nonnegative_if(
+    errors.nonnegative_if_set(
         path.child("backoffLimitPerIndex"),
         spec.backoff_limit_per_index,
     );
-    errors.nonnegative_if(path.child("maxFailedIndexes"), spec.max_failed_indexes);
+    errors.nonnegative_if_set(path.child("maxFailedIndexes"), spec.max_failed_indexes);
     if spec.max_failed_indexes.is_some() && spec.backoff_limit_per_index.is_none() {
         let detail = "when maxFailedIndexes is specified";
         errors.required(path.child("backoffLimitPerIndex"), detail);
@@ -141,7 +141,7 @@ fn validate_common_fields(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) 
     validate_managed_by(errors, path.child("managedBy"), spec.managed_by.as_deref());
     let mode = spec.completion_mode.as_deref();
     let supported = &["NonIndexed", "Indexed"];
-    errors.one_of_if(path.child("completionMode"), mode, supported);
+    errors.one_of_if_set(path.child("completionMode"), mode, supported);
     if is_indexed(spec) {
         validate_indexed(errors, path, spec);
     } else {
@@ -221,13 +221,13 @@ fn validate_indexed(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) {
 
 fn validate_restart_policy(errors: &mut Errors, path: Path<'_>, spec: &JobSpec) {
     let pod = spec.template.spec.as_ref();
-    match pod.map_or("", |pod| pod.restart_policy.given()) {
+    match pod.map_or("", |pod| pod.restart_policy.or_empty()) {
         "" | "Always" => errors.required(path, "valid values: \"OnFailure\", \"Never\""),
         "OnFailure" if spec.pod_failure_policy.is_some() => {
             let detail = "only \"Never\" is supported when podFailurePolicy is specified";
             errors.invalid(path, "OnFailure", detail);
         }
-        policy => errors.one_of_if(path, Some(policy), &["OnFailure", "Never"]),
+        policy => errors.one_of_if_set(path, Some(policy), &["OnFailure", "Never"]),
     }
 }
 
@@ -238,7 +238,7 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec
     let (completions, old_completions) = (part(new, "completions"), part(old, "completions"));
     if !is_indexed(spec) {
         validate_immutable(errors, completions_path, &completions, &old_completions);
-    } else if !same(&completions, &old_completions)
+    } else if !semantic_eq(&completions, &old_completions)
         && !completions.is_null()
         && spec.completions != spec.parallelism
     {

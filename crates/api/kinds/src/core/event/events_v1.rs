@@ -3,7 +3,7 @@
 use k8s_openapi::api::events::v1::Event;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{int, into_object, text};
+use kontiki_apimachinery::json::{int, object_mut, text};
 use kontiki_apimachinery::{meta, names, time};
 use kontiki_scheme::kind::{BuiltIn, Conversion, Hooks, Kind};
 use serde_json::Value;
@@ -49,7 +49,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             ("reportingController", "reportingComponent"),
         ],
     }),
-    ..BuiltIn::of::<Event>()
+    ..BuiltIn::new::<Event>()
 });
 
 /// Renamed fields: (name in this version, stored name).
@@ -64,7 +64,7 @@ const RENAMED: &[(&str, &str)] = &[
 ];
 
 fn from_stored(object: &mut Value) {
-    let fields = into_object(object);
+    let fields = object_mut(object);
     for (served, stored) in RENAMED {
         if let Some(value) = fields.remove(*stored) {
             fields.insert((*served).to_owned(), value);
@@ -73,7 +73,7 @@ fn from_stored(object: &mut Value) {
 }
 
 fn to_stored(object: &mut Value) {
-    let fields = into_object(object);
+    let fields = object_mut(object);
     for (served, stored) in RENAMED {
         if let Some(value) = fields.remove(*served) {
             fields.insert((*stored).to_owned(), value);
@@ -91,7 +91,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_create(errors: &mut Errors, new: &Value) {
-    errors.0.extend(meta::validate(new, true, names::subdomain));
+    errors
+        .0
+        .extend(meta::validate(new, true, names::name_is_dns_subdomain));
     validate_series(errors, new);
     if text(new, "/eventTime").is_empty() {
         errors.required(Path::root("eventTime"), "");

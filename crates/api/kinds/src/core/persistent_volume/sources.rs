@@ -73,7 +73,7 @@ fn validate_source(errors: &mut Errors, field_path: &Path<'_>, field: &str, sour
             if path.is_empty() {
                 errors.required(field_path.child("path"), "");
             }
-            names::no_backsteps(errors, field_path.child("path"), path);
+            names::validate_no_backsteps(errors, field_path.child("path"), path);
             let path_type = source["type"].as_str();
             volumes::validate_host_path_type(errors, field_path.child("type"), path_type);
         }

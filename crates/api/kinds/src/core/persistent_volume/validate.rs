@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::json::{difference, into_object, same};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::json::{diff, object_mut, semantic_eq};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
@@ -21,15 +21,15 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return errors.0;
     };
     let modes_path = SPEC.child("accessModes");
-    if spec.access_modes.given().is_empty() {
+    if spec.access_modes.or_empty().is_empty() {
         errors.required(modes_path, "");
     }
-    validate_access_modes(&mut errors, modes_path, spec.access_modes.given());
+    validate_access_modes(&mut errors, modes_path, spec.access_modes.or_empty());
     validate_capacity(&mut errors, &spec);
-    let policy = spec.persistent_volume_reclaim_policy.given();
+    let policy = spec.persistent_volume_reclaim_policy.or_empty();
     let policy_path = SPEC.child("persistentVolumeReclaimPolicy");
     if !policy.is_empty() {
-        errors.one_of_if(policy_path, Some(policy), RECLAIM_POLICIES);
+        errors.one_of_if_set(policy_path, Some(policy), RECLAIM_POLICIES);
     }
     if let Some(affinity) = &spec.node_affinity {
         let field_path = SPEC.child("nodeAffinity.required");
@@ -50,7 +50,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     validate_classes(&mut errors, &spec);
     let mode = spec.volume_mode.as_deref();
-    errors.one_of_if(SPEC.child("volumeMode"), mode, VOLUME_MODES);
+    errors.one_of_if_set(SPEC.child("volumeMode"), mode, VOLUME_MODES);
     if let Some(old) = old {
         validate_update(&mut errors, new, old);
     }
@@ -80,7 +80,7 @@ fn validate_capacity(errors: &mut Errors, spec: &PersistentVolumeSpec) {
 }
 
 fn validate_classes(errors: &mut Errors, spec: &PersistentVolumeSpec) {
-    let class = spec.storage_class_name.given();
+    let class = spec.storage_class_name.or_empty();
     errors.check_if_set(
         SPEC.child("storageClassName"),
         class,
@@ -107,12 +107,12 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let old_source = sources::source_of(&old["spec"]);
     // `controllerExpandSecretRef` may be set once.
     if old_source["csi"].is_object() && old_source["csi"]["controllerExpandSecretRef"].is_null() {
-        into_object(&mut source["csi"]).remove("controllerExpandSecretRef");
+        object_mut(&mut source["csi"]).remove("controllerExpandSecretRef");
     }
-    if !same(&source, &old_source) {
+    if !semantic_eq(&source, &old_source) {
         let detail = format!(
             "spec.persistentvolumesource is immutable after creation\n{}",
-            difference(&old_source, &source)
+            diff(&old_source, &source)
         );
         errors.forbidden(SPEC.child("persistentvolumesource"), detail);
     }
@@ -120,7 +120,7 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let path = Path::root("volumeMode");
     validate_immutable(errors, path, &new["volumeMode"], &old["volumeMode"]);
     let (new, old) = (&new["nodeAffinity"], &old["nodeAffinity"]);
-    if !old.is_null() && !same(&with_current_labels(old), &with_current_labels(new)) {
+    if !old.is_null() && !semantic_eq(&with_current_labels(old), &with_current_labels(new)) {
         validate_immutable(errors, Path::root("nodeAffinity"), new, old);
     }
 }

@@ -3,8 +3,8 @@
 
 use k8s_openapi::api::core::v1::PersistentVolumeClaimSpec;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{difference, into_object, list, same, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{diff, list, object_mut, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
@@ -39,7 +39,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 
 /// Validates the spec of a claim or claim template.
 pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolumeClaimSpec) {
-    let modes = spec.access_modes.given();
+    let modes = spec.access_modes.or_empty();
     let modes_path = path.child("accessModes");
     if modes.is_empty() {
         errors.required(modes_path, "at least 1 access mode is required");
@@ -52,23 +52,23 @@ pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolu
     match requests.and_then(|requests| requests.get("storage")) {
         None => errors.required(storage_path, ""),
         Some(storage) => {
-            resources::amount(errors, storage_path, "storage", storage);
+            resources::validate_amount(errors, storage_path, "storage", storage);
             if parse(storage).is_some_and(|storage| storage.sign() < 1) {
                 let detail = "must be greater than zero";
                 errors.invalid(storage_path, storage.0.as_str(), detail);
             }
         }
     }
-    let class = spec.storage_class_name.given();
+    let class = spec.storage_class_name.or_empty();
     errors.check_if_set(
         path.child("storageClassName"),
         class,
         names::dns1123_subdomain,
     );
     let mode = spec.volume_mode.as_deref();
-    errors.one_of_if(path.child("volumeMode"), mode, VOLUME_MODES);
+    errors.one_of_if_set(path.child("volumeMode"), mode, VOLUME_MODES);
     validate_sources(errors, path, spec);
-    let class = spec.volume_attributes_class_name.given();
+    let class = spec.volume_attributes_class_name.or_empty();
     errors.check_if_set(
         path.child("volumeAttributesClassName"),
         class,
@@ -79,7 +79,7 @@ pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolu
 /// Access modes must be supported, and `ReadWriteOncePod` excludes all others.
 pub fn validate_access_modes(errors: &mut Errors, path: Path<'_>, modes: &[String]) {
     for mode in modes {
-        errors.one_of_if(path, Some(mode), ACCESS_MODES);
+        errors.one_of_if_set(path, Some(mode), ACCESS_MODES);
     }
     let exclusive_count = modes
         .iter()
@@ -94,23 +94,23 @@ pub fn validate_access_modes(errors: &mut Errors, path: Path<'_>, modes: &[Strin
 fn validate_sources(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolumeClaimSpec) {
     let source_path = path.child("dataSource");
     if let Some(source) = &spec.data_source {
-        let group = source.api_group.given();
+        let group = source.api_group.or_empty();
         validate_source(errors, &source_path, group, &source.kind, &source.name);
     }
     let Some(reference) = &spec.data_source_ref else {
         return;
     };
     let ref_path = path.child("dataSourceRef");
-    let group = reference.api_group.given();
+    let group = reference.api_group.or_empty();
     validate_source(errors, &ref_path, group, &reference.kind, &reference.name);
-    let namespace = reference.namespace.given();
+    let namespace = reference.namespace.or_empty();
     errors.check_if_set(ref_path.child("namespace"), namespace, names::dns1123_label);
     let Some(specified) = &spec.data_source else {
         return;
     };
     let is_same = specified.kind == reference.kind
         && specified.name == reference.name
-        && specified.api_group.given() == group;
+        && specified.api_group.or_empty() == group;
     if !namespace.is_empty() {
         let detail = "may not be specified when dataSourceRef.namespace is specified";
         errors.invalid(*path, source_path.to_string(), detail);
@@ -155,11 +155,11 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     if is_bound && let Some(requests) = requests.filter(|requests| requests.is_object()) {
         requests["storage"] = old.pointer(STORAGE).cloned().unwrap_or_default();
     }
-    if !same(&spec, &previous) {
+    if !semantic_eq(&spec, &previous) {
         let detail = format!(
             "spec is immutable after creation except resources.requests and \
              volumeAttributesClassName for bound claims\n{}",
-            difference(&previous, &spec)
+            diff(&previous, &spec)
         );
         errors.forbidden(SPEC, detail);
     }
@@ -195,7 +195,7 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
 /// migration, the annotation is immutable.
 fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     let annotation = |object: &Value| {
-        let class = Meta::of(object).annotation(CLASS_ANNOTATION);
+        let class = Meta::new(object).annotation(CLASS_ANNOTATION);
         class.map(str::to_owned)
     };
     let (class, previous) = (annotation(new), annotation(old));
@@ -215,7 +215,7 @@ fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
 }
 
 fn copy_field(to: &mut Value, from: &Value, field: &str) {
-    into_object(to).insert(field.to_owned(), from[field].clone());
+    object_mut(to).insert(field.to_owned(), from[field].clone());
 }
 
 pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {

@@ -4,8 +4,10 @@
 //! looks up the PriorityClass; it also applies to pods that controllers create. The ServiceAccount plugin may have to wait for
 //! the account, so it lives in the API server.
 
-use kontiki_apimachinery::json::{Fields, ensure, find, int, into_object, or_pointer, text, unset};
-use kontiki_scheme::admission::{Admission, Denied};
+use kontiki_apimachinery::json::{
+    Fields, default_if_null, ensure_object, find, int, is_unset, object_mut, text,
+};
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use serde_json::{Value, json};
 
 use crate::cluster::priority_class;
@@ -27,18 +29,18 @@ pub fn add_default_tolerations(spec: &mut Fields) {
 pub fn admit_priority(
     pod: &mut Value,
     old: Option<&Value>,
-    admission: &Admission<'_>,
+    admission: &AdmissionContext<'_>,
 ) -> Result<(), Denied> {
     if admission.subresource.is_some() {
         return Ok(());
     }
-    let spec = ensure(into_object(pod), "spec");
+    let spec = ensure_object(object_mut(pod), "spec");
     if let Some(old) = old {
         add_default_tolerations(spec);
         for field in ["priority", "preemptionPolicy"] {
             let old_value = old["spec"].get(field).filter(|value| !value.is_null());
             if let Some(old_value) = old_value {
-                or_pointer(spec, field, old_value.clone());
+                default_if_null(spec, field, old_value.clone());
             }
         }
         return Ok(());
@@ -104,8 +106,8 @@ fn add_default_toleration(spec: &mut Fields, taint: &str) {
         .iter()
         .filter_map(Value::as_object)
         .any(|toleration| {
-            let key_covers = unset(toleration, "key") || toleration["key"] == taint;
-            key_covers && (unset(toleration, "effect") || toleration["effect"] == "NoExecute")
+            let key_covers = is_unset(toleration, "key") || toleration["key"] == taint;
+            key_covers && (is_unset(toleration, "effect") || toleration["effect"] == "NoExecute")
         });
     if !covered {
         tolerations.push(json!({
@@ -125,13 +127,13 @@ mod tests {
     #[test]
     fn existing_toleration_suppresses_the_default() {
         let mut spec = json!({"tolerations": [{"key": NOT_READY, "operator": "Exists"}]});
-        add_default_tolerations(into_object(&mut spec));
+        add_default_tolerations(object_mut(&mut spec));
         let list = spec["tolerations"].as_array().unwrap();
         assert_eq!(list.len(), 2);
         assert_eq!(list[1]["key"], UNREACHABLE);
         assert_eq!(list[1]["tolerationSeconds"], 300);
         let mut spec = json!({"tolerations": [{"operator": "Exists"}]});
-        add_default_tolerations(into_object(&mut spec));
+        add_default_tolerations(object_mut(&mut spec));
         assert_eq!(spec["tolerations"].as_array().unwrap().len(), 1);
     }
 

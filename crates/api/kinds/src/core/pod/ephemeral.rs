@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki_apimachinery::field_error::{FieldError, go_quote};
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{difference, ensure, into_object, list, same, text};
+use kontiki_apimachinery::json::{diff, ensure_object, list, object_mut, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
 use serde_json::Value;
 
@@ -17,7 +17,7 @@ const FIELD: &str = "ephemeralContainers";
 /// Moves the ephemeral containers from the request into the stored pod.
 pub(super) fn apply(stored: &mut Value, requested: &mut Value) {
     let containers = requested["spec"][FIELD].take();
-    let spec = ensure(into_object(stored), "spec");
+    let spec = ensure_object(object_mut(stored), "spec");
     match containers {
         Value::Null => spec.remove(FIELD),
         containers => spec.insert(FIELD.to_owned(), containers),
@@ -26,7 +26,7 @@ pub(super) fn apply(stored: &mut Value, requested: &mut Value) {
 
 pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    if Meta::of(old).annotation(MIRROR_ANNOTATION).is_some() {
+    if Meta::new(old).annotation(MIRROR_ANNOTATION).is_some() {
         errors.forbidden(OBJECT, "static pods do not support ephemeral containers");
         return errors.0;
     }
@@ -44,8 +44,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
                 let detail = format!("existing ephemeral containers {quoted} may not be removed\n");
                 errors.forbidden(path, detail);
             }
-            Some(new_container) if !same(new_container, old_container) => {
-                let diff = difference(old_container, new_container);
+            Some(new_container) if !semantic_eq(new_container, old_container) => {
+                let diff = diff(old_container, new_container);
                 let detail =
                     format!("existing ephemeral containers {quoted} may not be changed\n{diff}");
                 errors.forbidden(path, detail);
@@ -76,7 +76,7 @@ mod tests {
     }
 
     fn messages(new: &Value, old: &Value) -> Vec<String> {
-        texts(&KIND.validate_part(SUBRESOURCE, new, old))
+        texts(&KIND.validate_subresource(SUBRESOURCE, new, old))
     }
 
     #[test]
@@ -85,7 +85,7 @@ mod tests {
         let mut new = pod(json!([{"name": "d", "image": "y"}]));
         new["spec"]["containers"][0]["image"] = json!("z");
         new["metadata"]["labels"] = json!({"a": "b"});
-        KIND.prepare_part(SUBRESOURCE, &mut new, &old);
+        KIND.prepare_subresource(SUBRESOURCE, &mut new, &old);
         assert_eq!(new["spec"]["containers"], old["spec"]["containers"]);
         assert_eq!(new["metadata"]["labels"], Value::Null);
         assert_eq!(new["metadata"]["generation"], 2);

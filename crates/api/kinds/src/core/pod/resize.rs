@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{PodSpec, PodStatus};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given};
-use kontiki_apimachinery::json::{list, same, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty};
+use kontiki_apimachinery::json::{list, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
 use serde_json::Value;
@@ -73,7 +73,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     };
     let unsupported = if has_pod_level_resources(&old_spec) || has_pod_level_resources(&new_spec) {
         "pods with pod-level resources cannot be resized"
-    } else if Meta::of(old).annotation(MIRROR_ANNOTATION).is_some() {
+    } else if Meta::new(old).annotation(MIRROR_ANNOTATION).is_some() {
         "static pods cannot be resized"
     } else if text(old, "/spec/os/name") == "windows" {
         "windows pods cannot be resized"
@@ -113,7 +113,7 @@ fn has_pod_level_resources(spec: &PodSpec) -> bool {
 
 /// A node that supports resizing reports the resources of running containers.
 fn node_supports_resize(status: &PodStatus) -> bool {
-    let running = status.container_statuses.given().iter().find(|status| {
+    let running = status.container_statuses.or_empty().iter().find(|status| {
         status
             .state
             .as_ref()
@@ -150,9 +150,9 @@ fn validate_same_containers(errors: &mut Errors, new: &Value, old: &Value) -> bo
 fn validate_no_resources_removed(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
     let init = new
         .init_containers
-        .given()
+        .or_empty()
         .iter()
-        .zip(old.init_containers.given());
+        .zip(old.init_containers.or_empty());
     let regular = new.containers.iter().zip(&old.containers);
     let init = init
         .enumerate()
@@ -200,12 +200,12 @@ fn validate_only_cpu_and_memory_changed(errors: &mut Errors, new: &Value, old: &
             if name == "containers" || is_sidecar {
                 restore(current, previous);
             }
-            if !same(current, previous) {
+            if !semantic_eq(current, previous) {
                 errors.forbidden(SPEC, detail);
             }
         }
     }
-    if errors.0.len() == previous_error_count && !same(&munged, &old["spec"]) {
+    if errors.0.len() == previous_error_count && !semantic_eq(&munged, &old["spec"]) {
         errors.forbidden(SPEC, "only cpu and memory resources are mutable");
     }
 }
@@ -253,8 +253,8 @@ mod tests {
 
     /// The errors of an update through the `resize` subresource.
     fn resize_errors(old: &Value, mut new: Value) -> Vec<String> {
-        KIND.prepare_part(SUBRESOURCE, &mut new, old);
-        texts(&KIND.validate_part(SUBRESOURCE, &new, old))
+        KIND.prepare_subresource(SUBRESOURCE, &mut new, old);
+        texts(&KIND.validate_subresource(SUBRESOURCE, &new, old))
     }
 
     #[test]
@@ -263,7 +263,7 @@ mod tests {
         let mut new =
             pod(json!({"requests": {"cpu": "1500m", "memory": "512Mi"}, "limits": {"cpu": "3"}}));
         new["spec"]["containers"][0]["image"] = json!("other");
-        KIND.prepare_part(SUBRESOURCE, &mut new, &old);
+        KIND.prepare_subresource(SUBRESOURCE, &mut new, &old);
         let container = &new["spec"]["containers"][0];
         assert_eq!(container["image"], "x");
         assert_eq!(container["resources"]["requests"]["cpu"], "1500m");

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{
     Container, ContainerState, ContainerStatus, Pod, PodCondition, PodReadinessGate, PodStatus,
 };
-use kontiki_apimachinery::field_path::Given;
+use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_apimachinery::json::{decode, text};
 use kontiki_apimachinery::pod::HasPhase;
 use kontiki_apimachinery::pod::sidecars::is_sidecar;
@@ -30,11 +30,11 @@ pub fn cells(object: &Value, now_unix_ms: u64) -> Vec<Value> {
     let is_terminal = pod.phase().is_terminal();
     let spec = pod.spec.unwrap_or_default();
     let status = pod.status.unwrap_or_default();
-    let init = spec.init_containers.given();
+    let init = spec.init_containers.or_empty();
     let container_count = spec.containers.len() + init.iter().filter(|c| is_sidecar(c)).count();
     let mut summary = summarize(&status, init);
     if pod.metadata.deletion_timestamp.is_some() {
-        if status.reason.given() == "NodeLost" {
+        if status.reason.or_empty() == "NodeLost" {
             summary.reason = "Unknown".to_owned();
         } else if !is_terminal {
             summary.reason = "Terminating".to_owned();
@@ -56,9 +56,9 @@ pub fn cells(object: &Value, now_unix_ms: u64) -> Vec<Value> {
         summary.reason.into(),
         restarts.into(),
         or_none(text(object, "/status/podIPs/0/ip")),
-        or_none(spec.node_name.given()),
-        or_none(status.nominated_node_name.given()),
-        readiness_gates(&status, spec.readiness_gates.given()),
+        or_none(spec.node_name.or_empty()),
+        or_none(status.nominated_node_name.or_empty()),
+        readiness_gates(&status, spec.readiness_gates.or_empty()),
     ]
 }
 
@@ -76,15 +76,15 @@ fn readiness_gates(status: &PodStatus, gates: &[PodReadinessGate]) -> Value {
 fn is_true(status: &PodStatus, condition: &str) -> bool {
     status
         .conditions
-        .given()
+        .or_empty()
         .iter()
         .find(|candidate| candidate.type_ == condition)
         .is_some_and(|candidate| candidate.status == "True")
 }
 
 fn summarize(status: &PodStatus, init: &[Container]) -> Summary {
-    let reason = match status.reason.given() {
-        "" => status.phase.given(),
+    let reason = match status.reason.or_empty() {
+        "" => status.phase.or_empty(),
         reason => reason,
     };
     let mut summary = Summary {
@@ -92,9 +92,9 @@ fn summarize(status: &PodStatus, init: &[Container]) -> Summary {
         ..Summary::default()
     };
     let gated = |condition: &PodCondition| {
-        condition.type_ == "PodScheduled" && condition.reason.given() == "SchedulingGated"
+        condition.type_ == "PodScheduled" && condition.reason.or_empty() == "SchedulingGated"
     };
-    if status.conditions.given().iter().any(gated) {
+    if status.conditions.or_empty().iter().any(gated) {
         summary.reason = "SchedulingGated".to_owned();
     }
     let mut sidecars = Summary::default();
@@ -119,7 +119,7 @@ fn summarize_init_containers(
         .filter(|container| is_sidecar(container))
         .map(|container| container.name.as_str())
         .collect();
-    for (i, container) in status.init_container_statuses.given().iter().enumerate() {
+    for (i, container) in status.init_container_statuses.or_empty().iter().enumerate() {
         let sidecar = sidecar_names.contains(container.name.as_str());
         count_restarts(summary, container);
         if sidecar {
@@ -151,7 +151,7 @@ fn summarize_init_containers(
 
 fn summarize_containers(status: &PodStatus, summary: &mut Summary) {
     let mut has_running = false;
-    for container in status.container_statuses.given().iter().rev() {
+    for container in status.container_statuses.or_empty().iter().rev() {
         count_restarts(summary, container);
         let empty = ContainerState::default();
         let state = container.state.as_ref().unwrap_or(&empty);
@@ -173,7 +173,7 @@ fn summarize_containers(status: &PodStatus, summary: &mut Summary) {
 
 fn waiting_reason(state: &ContainerState) -> &str {
     let waiting = state.waiting.as_ref();
-    waiting.map_or("", |waiting| waiting.reason.given())
+    waiting.map_or("", |waiting| waiting.reason.or_empty())
 }
 
 fn termination_reason(state: &ContainerState) -> String {
@@ -181,7 +181,7 @@ fn termination_reason(state: &ContainerState) -> String {
         return String::new();
     };
     match (
-        terminated.reason.given(),
+        terminated.reason.or_empty(),
         terminated.signal.unwrap_or_default(),
     ) {
         ("", 0) => format!("ExitCode:{}", terminated.exit_code),

@@ -2,11 +2,11 @@
 
 use k8s_openapi::api::core::v1::Toleration;
 use k8s_openapi::api::node::v1::RuntimeClass;
-use kontiki_apimachinery::field_path::Given;
-use kontiki_apimachinery::json::{Fields, decode, ensure, into_object};
-use kontiki_apimachinery::pod::totals::amounts;
+use kontiki_apimachinery::field_path::OrEmpty;
+use kontiki_apimachinery::json::{Fields, decode, ensure_object, object_mut};
+use kontiki_apimachinery::pod::totals::parse_list;
 use kontiki_base::resources::RUNTIME_CLASSES;
-use kontiki_scheme::admission::{Denied, Objects};
+use kontiki_scheme::admission::{Denied, ObjectReader};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 const MAX_DEDUPLICATED_TOLERATIONS: usize = 256;
 
 /// Applies the RuntimeClass of a new pod.
-pub fn admit(pod: &mut Value, objects: &dyn Objects) -> Result<(), Denied> {
-    let spec = ensure(into_object(pod), "spec");
+pub fn admit(pod: &mut Value, objects: &dyn ObjectReader) -> Result<(), Denied> {
+    let spec = ensure_object(object_mut(pod), "spec");
     let name = spec.get("runtimeClassName").and_then(Value::as_str);
     let class: Option<RuntimeClass> = match name {
         None => None,
@@ -66,7 +66,7 @@ fn apply_overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(),
         }
         (Some(specified), Some(fixed)) => {
             let specified = decode_or_deny(Some(specified), "spec.overhead")?;
-            if amounts(Some(&specified)) != amounts(fixed.pod_fixed.as_ref()) {
+            if parse_list(Some(&specified)) != parse_list(fixed.pod_fixed.as_ref()) {
                 let message =
                     "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
                 return Err(Denied(message.to_owned()));
@@ -77,7 +77,7 @@ fn apply_overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(),
 }
 
 fn merge_node_selector(spec: &mut Fields, key: &str, value: String) -> Result<(), Denied> {
-    let selector = ensure(spec, "nodeSelector");
+    let selector = ensure_object(spec, "nodeSelector");
     match selector.get(key).and_then(Value::as_str) {
         Some(existing) if existing != value => Err(Denied(format!(
             "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {value}; pod.spec.nodeSelector[{key}] = {existing}"
@@ -114,10 +114,10 @@ fn covers(wide: &Toleration, narrow: &Toleration) -> bool {
     if wide == narrow {
         return true;
     }
-    let exists = wide.operator.given() == "Exists";
-    let (key, effect) = (wide.key.given(), wide.effect.given());
-    if (narrow.key.given() != key && !(key.is_empty() && exists))
-        || (narrow.effect.given() != effect && !effect.is_empty())
+    let exists = wide.operator.or_empty() == "Exists";
+    let (key, effect) = (wide.key.or_empty(), wide.effect.or_empty());
+    if (narrow.key.or_empty() != key && !(key.is_empty() && exists))
+        || (narrow.effect.or_empty() != effect && !effect.is_empty())
     {
         return false;
     }
@@ -129,7 +129,9 @@ fn covers(wide: &Toleration, narrow: &Toleration) -> bool {
     {
         return false;
     }
-    exists || (narrow.operator.given() == "Equal" && narrow.value.given() == wide.value.given())
+    exists
+        || (narrow.operator.or_empty() == "Equal"
+            && narrow.value.or_empty() == wide.value.or_empty())
 }
 
 #[cfg(test)]

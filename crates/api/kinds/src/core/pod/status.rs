@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{ContainerStatus, PodStatus};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{decode, list, text};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::restart::should_restart;
@@ -35,7 +35,10 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 fn validate_conditions(errors: &mut Errors, status: &PodStatus) {
-    for (path, condition) in STATUS.child("conditions").items(status.conditions.given()) {
+    for (path, condition) in STATUS
+        .child("conditions")
+        .items(status.conditions.or_empty())
+    {
         validate_observed_generation(errors, &path, condition.observed_generation);
         errors.check(path.child("Type"), &condition.type_, names::qualified_name);
     }
@@ -43,8 +46,8 @@ fn validate_conditions(errors: &mut Errors, status: &PodStatus) {
 
 /// `nominatedNodeName` may only change while the pod is not bound to a node.
 fn validate_nominated_node(errors: &mut Errors, new: &PodStatus, old: &PodStatus, old_pod: &Value) {
-    let nominated = new.nominated_node_name.given();
-    if nominated.is_empty() || nominated == old.nominated_node_name.given() {
+    let nominated = new.nominated_node_name.or_empty();
+    if nominated.is_empty() || nominated == old.nominated_node_name.or_empty() {
         return;
     }
     let path = STATUS.child("nominatedNodeName");
@@ -96,7 +99,7 @@ fn validate_container_states(
                 .map_or(true, |spec| should_restart(&spec, pod_policy, exit_code))
         };
         let path = STATUS.child(statuses);
-        validate_state_transitions(errors, &path, new.given(), old.given(), may_restart);
+        validate_state_transitions(errors, &path, new.or_empty(), old.or_empty(), may_restart);
     }
 }
 
@@ -104,20 +107,20 @@ fn validate_container_states(
 fn validate_addresses(errors: &mut Errors, status: &PodStatus) {
     let pod_ips: Vec<&str> = status
         .pod_ips
-        .given()
+        .or_empty()
         .iter()
         .map(|entry| entry.ip.as_str())
         .collect();
     validate_one_ip_per_family(errors, &STATUS.child("podIPs"), &pod_ips);
     let node_ips: Vec<&str> = status
         .host_ips
-        .given()
+        .or_empty()
         .iter()
         .map(|entry| entry.ip.as_str())
         .collect();
     let list_path = STATUS.child("hostIPs");
     let first = node_ips.first();
-    if let Some(first) = first.filter(|first| **first != status.host_ip.given()) {
+    if let Some(first) = first.filter(|first| **first != status.host_ip.or_empty()) {
         let item = list_path.index(0);
         errors.invalid(item.child("ip"), *first, "must be equal to `hostIP`");
     }
@@ -133,7 +136,7 @@ fn validate_observed_generation(errors: &mut Errors, path: &Path<'_>, generation
 
 fn validate_one_ip_per_family(errors: &mut Errors, list: &Path<'_>, addresses: &[&str]) {
     for (i, address) in addresses.iter().enumerate() {
-        names::ip(errors, list.index(i), address);
+        names::validate_ip(errors, list.index(i), address);
     }
     let ipv6_count = addresses.iter().filter(|ip| ip.contains(':')).count();
     if ipv6_count > 1 || addresses.len() - ipv6_count > 1 {

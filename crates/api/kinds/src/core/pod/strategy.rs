@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 
 use k8s_openapi::api::core::v1::{PodSpec, ResourceRequirements};
-use kontiki_apimachinery::field_path::Given;
+use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_apimachinery::json::{
-    Fields, child, each, ensure, find, into_object, list, or, or_pointer, or_zero, text, unset,
+    Fields, child_mut, default_if_empty, default_if_null, default_if_zero, ensure_object, find,
+    is_unset, items_mut, list, object_mut, text,
 };
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::size::{Budget, Size};
@@ -17,16 +18,16 @@ use crate::pod_spec::{annotations, defaults, pod_resources};
 
 /// Sets the pod spec's defaults, and a few that apply to Pods but not to templates.
 pub fn default(pod: &mut Value) {
-    let spec = ensure(into_object(pod), "spec");
+    let spec = ensure_object(object_mut(pod), "spec");
     defaults::pod_spec(spec);
-    or_pointer(spec, "enableServiceLinks", true);
+    default_if_null(spec, "enableServiceLinks", true);
     let host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
     for list in ["containers", "initContainers"] {
-        for container in each(spec, list) {
+        for container in items_mut(spec, list) {
             defaults::requests_from_limits(container);
-            for port in each(container, "ports").filter(|_| host_network) {
+            for port in items_mut(container, "ports").filter(|_| host_network) {
                 let number = port.get("containerPort").and_then(Value::as_i64);
-                or_zero(port, "hostPort", number.unwrap_or_default());
+                default_if_zero(port, "hostPort", number.unwrap_or_default());
             }
         }
     }
@@ -36,15 +37,15 @@ pub fn default(pod: &mut Value) {
 /// A new pod is `Pending`, and its QoS class is computed once here.
 pub fn prepare_create(pod: &mut Value) {
     annotations::copy_app_armor_to_fields(pod);
-    let spec = ensure(into_object(pod), "spec");
+    let spec = ensure_object(object_mut(pod), "spec");
     admission::add_default_tolerations(spec);
     if spec.contains_key("topologySpreadConstraints") || spec.contains_key("affinity") {
         let labels = find(pod, "/metadata/labels").cloned().unwrap_or_default();
-        merge_label_keys(ensure(into_object(pod), "spec"), &labels);
+        merge_label_keys(ensure_object(object_mut(pod), "spec"), &labels);
     }
     let created = find(pod, "/metadata/creationTimestamp").cloned();
     let gated = !list(pod, "/spec/schedulingGates").is_empty();
-    let spec = ensure(into_object(pod), "spec");
+    let spec = ensure_object(object_mut(pod), "spec");
     let mut status = json!({"phase": "Pending", "qosClass": qos_class_from_json(spec)});
     if gated {
         status["conditions"] = json!([{
@@ -55,16 +56,16 @@ pub fn prepare_create(pod: &mut Value) {
             "message": "Scheduling is blocked due to non-empty scheduling gates",
         }]);
     }
-    into_object(pod).insert("status".to_owned(), status);
+    object_mut(pod).insert("status".to_owned(), status);
 }
 
 /// Keeps the QoS class if a status update omits it, and syncs `podIP` with `podIPs`.
 pub fn prepare_status(new: &mut Value, old: &Value) {
     sync_pod_ips(new);
     let class = find(old, "/status/qosClass").cloned().unwrap_or_default();
-    let status = ensure(into_object(new), "status");
-    if unset(status, "qosClass") && !class.is_null() {
-        or(status, "qosClass", class);
+    let status = ensure_object(object_mut(new), "status");
+    if is_unset(status, "qosClass") && !class.is_null() {
+        default_if_empty(status, "qosClass", class);
     }
 }
 
@@ -77,30 +78,30 @@ fn sync_pod_ips(pod: &mut Value) {
         "" => ("podIP", json!(first)),
         ip => ("podIPs", json!([{"ip": ip}])),
     };
-    ensure(into_object(pod), "status").insert(field.to_owned(), value);
+    ensure_object(object_mut(pod), "status").insert(field.to_owned(), value);
 }
 
 /// Translates `matchLabelKeys` and `mismatchLabelKeys` into requirements of the selector, with the values of the pod's labels.
 fn merge_label_keys(spec: &mut Fields, labels: &Value) {
     // Stop adding requirements once they alone exceed the object size limit: the pod will be rejected anyway.
     let budget = &mut Budget::new("the label requirements", OBJECT_BYTES, usize::MAX);
-    for constraint in each(spec, "topologySpreadConstraints") {
+    for constraint in items_mut(spec, "topologySpreadConstraints") {
         merge_into_selector(constraint, labels, "matchLabelKeys", "In", budget);
     }
-    let Some(affinity) = child(spec, "affinity") else {
+    let Some(affinity) = child_mut(spec, "affinity") else {
         return;
     };
     for kind in ["podAffinity", "podAntiAffinity"] {
-        let Some(terms) = child(affinity, kind) else {
+        let Some(terms) = child_mut(affinity, kind) else {
             continue;
         };
         let mut merge = |term: &mut Fields| {
             merge_into_selector(term, labels, "matchLabelKeys", "In", budget);
             merge_into_selector(term, labels, "mismatchLabelKeys", "NotIn", budget);
         };
-        each(terms, "requiredDuringSchedulingIgnoredDuringExecution").for_each(&mut merge);
-        for weighted in each(terms, "preferredDuringSchedulingIgnoredDuringExecution") {
-            if let Some(term) = child(weighted, "podAffinityTerm") {
+        items_mut(terms, "requiredDuringSchedulingIgnoredDuringExecution").for_each(&mut merge);
+        for weighted in items_mut(terms, "preferredDuringSchedulingIgnoredDuringExecution") {
+            if let Some(term) = child_mut(weighted, "podAffinityTerm") {
                 merge(term);
             }
         }
@@ -119,7 +120,7 @@ fn merge_into_selector(
         .and_then(Value::as_array)
         .cloned()
         .unwrap_or_default();
-    let Some(selector) = child(term, "labelSelector") else {
+    let Some(selector) = child_mut(term, "labelSelector") else {
         return;
     };
     // A retried create already has the requirements that the first attempt added.
@@ -150,7 +151,7 @@ fn merge_into_selector(
             && present.insert(requirement.clone())
         {
             // The requirement that exceeds the budget is added too, so that the pod is too large to be stored.
-            let _ = budget.charge(Size::of(&requirement));
+            let _ = budget.charge(Size::measure(&requirement));
             list.push(requirement);
         }
     }
@@ -199,7 +200,7 @@ pub fn qos_class(spec: &PodSpec) -> &'static str {
     let empty = ResourceRequirements::default();
     let resources = spec
         .init_containers
-        .given()
+        .or_empty()
         .iter()
         .chain(&spec.containers)
         .map(|container| container.resources.as_ref());
@@ -227,7 +228,7 @@ fn qos_class_from_resources(all: impl Iterator<Item = QosResources>) -> &'static
     let add = |sum: &mut [Option<Quantity>; 2], more: [Option<Quantity>; 2]| {
         for (sum, more) in sum.iter_mut().zip(more) {
             *sum = match (*sum, more) {
-                (Some(sum), Some(more)) => Some(sum.plus(more)),
+                (Some(sum), Some(more)) => Some(sum.saturating_add(more)),
                 (sum, more) => sum.or(more),
             };
         }
@@ -320,10 +321,10 @@ mod tests {
                 "resources": {"limits": {"cpu": "1000m"}},
             }],
         }});
-        KIND.check(&mut pod).unwrap();
+        KIND.prune(&mut pod).unwrap();
         let stored = created(&KIND, &pod);
         let mut read = stored.clone();
-        assert_eq!(KIND.check(&mut read), Ok(Vec::new()));
+        assert_eq!(KIND.prune(&mut read), Ok(Vec::new()));
         assert_eq!(read, stored);
     }
 

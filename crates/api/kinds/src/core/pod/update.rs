@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{NodeAffinity, PodSpec, Toleration};
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{difference, list, same, text};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{diff, list, semantic_eq, text};
 use kontiki_apimachinery::meta::Meta;
 use serde_json::{Value, json};
 
@@ -35,10 +35,10 @@ pub fn validate_create_with_warnings(pod: &Value) -> (Vec<FieldError>, Vec<Strin
 fn validate_new_pod(errors: &mut Errors, pod: &Value) -> Option<(Annotations, PodSpec)> {
     let (annotations, spec) = validate_metadata_and_spec(errors, pod, None)?;
     annotations::validate_app_armor_matches_fields(errors, &SPEC, &annotations, &spec);
-    if !spec.ephemeral_containers.given().is_empty() {
+    if !spec.ephemeral_containers.or_empty().is_empty() {
         errors.forbidden(SPEC.child("ephemeralContainers"), "cannot be set on create");
     }
-    if !spec.node_name.given().is_empty() && !spec.scheduling_gates.given().is_empty() {
+    if !spec.node_name.or_empty().is_empty() && !spec.scheduling_gates.or_empty().is_empty() {
         let detail = "cannot be set until all schedulingGates have been cleared";
         errors.forbidden(SPEC.child("nodeName"), detail);
     }
@@ -54,17 +54,17 @@ pub(super) fn validate_metadata_and_spec(
     let spec: PodSpec = decode_new(errors, pod, old, "/spec")?;
     let annotations: Annotations = decode_new(errors, pod, old, "/metadata/annotations")?;
     annotations::validate(errors, &ANNOTATIONS, &annotations, &spec);
-    let name = Meta::of(pod).name();
+    let name = Meta::new(pod).name();
     validate::pod_spec(errors, &SPEC, &spec, Some(name));
-    if spec.service_account_name.given().is_empty() {
+    if spec.service_account_name.or_empty().is_empty() {
         forbid_service_account_tokens(errors, &spec);
     }
     for (list, containers) in [
         ("containers", &spec.containers[..]),
-        ("initContainers", spec.init_containers.given()),
+        ("initContainers", spec.init_containers.or_empty()),
     ] {
         for (path, container) in SPEC.child(list).items(containers) {
-            validate_image_whitespace(errors, &path, container.image.given());
+            validate_image_whitespace(errors, &path, container.image.or_empty());
         }
     }
     Some((annotations, spec))
@@ -72,9 +72,9 @@ pub(super) fn validate_metadata_and_spec(
 
 /// Rejects projected service account tokens, for a pod that has no service account.
 fn forbid_service_account_tokens(errors: &mut Errors, spec: &PodSpec) {
-    for (path, volume) in SPEC.child("volumes").items(spec.volumes.given()) {
+    for (path, volume) in SPEC.child("volumes").items(spec.volumes.or_empty()) {
         let projected = volume.projected.as_ref();
-        let sources = projected.map_or(&[][..], |projected| projected.sources.given());
+        let sources = projected.map_or(&[][..], |projected| projected.sources.or_empty());
         for (path, source) in path.child("projected.sources").items(sources) {
             if source.service_account_token.is_some() {
                 let detail = "must not be specified when serviceAccountName is not set";
@@ -151,15 +151,15 @@ fn validate_only_added_tolerations(errors: &mut Errors, new: &PodSpec, old: &Pod
             &toleration.effect,
         ]
     }
-    let present: BTreeSet<_> = new.tolerations.given().iter().map(identity).collect();
+    let present: BTreeSet<_> = new.tolerations.or_empty().iter().map(identity).collect();
     let kept = old
         .tolerations
-        .given()
+        .or_empty()
         .iter()
         .all(|old| present.contains(&identity(old)));
     let path = SPEC.child("tolerations");
     if kept {
-        placement::validate_tolerations(errors, &path, new.tolerations.given());
+        placement::validate_tolerations(errors, &path, new.tolerations.or_empty());
     } else {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errors.forbidden(path, detail);
@@ -169,11 +169,11 @@ fn validate_only_added_tolerations(errors: &mut Errors, new: &PodSpec, old: &Pod
 fn validate_only_deleted_gates(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
     let old_gates: BTreeSet<&str> = old
         .scheduling_gates
-        .given()
+        .or_empty()
         .iter()
         .map(|gate| gate.name.as_str())
         .collect();
-    let gates = new.scheduling_gates.given();
+    let gates = new.scheduling_gates.or_empty();
     for (path, gate) in SPEC.child("schedulingGates").items(gates) {
         if !old_gates.contains(gate.name.as_str()) {
             let detail = format!(
@@ -193,7 +193,7 @@ fn validate_immutable_spec_fields(
     old_spec: &PodSpec,
 ) {
     let (new, old) = (&new["spec"], &old["spec"]);
-    if same(new, old) {
+    if semantic_eq(new, old) {
         return;
     }
     let mut munged = new.clone();
@@ -211,7 +211,7 @@ fn validate_immutable_spec_fields(
         restored.push("terminationGracePeriodSeconds");
     }
     // While a pod has scheduling gates, its node constraints may be tightened.
-    let is_gated = !old_spec.scheduling_gates.given().is_empty();
+    let is_gated = !old_spec.scheduling_gates.or_empty().is_empty();
     if is_gated {
         validate_node_selector_only_grows(errors, new_spec, old_spec);
         restored.push("nodeSelector");
@@ -227,8 +227,8 @@ fn validate_immutable_spec_fields(
             munged["affinity"]["nodeAffinity"] = node_affinity;
         }
     }
-    if !same(&munged, old) {
-        let diff = difference(old, &munged);
+    if !semantic_eq(&munged, old) {
+        let diff = diff(old, &munged);
         let detail = format!("pod updates may not change fields other than {UPDATABLE}\n{diff}");
         errors.forbidden(SPEC, detail);
     }
@@ -265,9 +265,11 @@ fn validate_node_affinity_only_grows(
         return errors.invalid(path, json!(new), detail);
     }
     for (i, (new, old)) in new.iter().zip(&old).enumerate() {
-        let (new_labels, old_labels) =
-            (new.match_expressions.given(), old.match_expressions.given());
-        let (new_fields, old_fields) = (new.match_fields.given(), old.match_fields.given());
+        let (new_labels, old_labels) = (
+            new.match_expressions.or_empty(),
+            old.match_expressions.or_empty(),
+        );
+        let (new_fields, old_fields) = (new.match_fields.or_empty(), old.match_fields.or_empty());
         // A term without requirements matches nothing; adding one would widen it.
         let was_empty = old_labels.is_empty() && old_fields.is_empty();
         let is_empty = new_labels.is_empty() && new_fields.is_empty();

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::ServiceSpec;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 
 use crate::validation::SPEC;
 
 /// Validates `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy`.
 pub fn validate(errors: &mut Errors, spec: &ServiceSpec) {
-    if spec.type_.given() == "ExternalName" {
+    if spec.type_.or_empty() == "ExternalName" {
         return;
     }
     let path = SPEC.child("clusterIPs");
-    let (cluster_ip, ips) = (spec.cluster_ip.given(), spec.cluster_ips.given());
+    let (cluster_ip, ips) = (spec.cluster_ip.or_empty(), spec.cluster_ips.or_empty());
     match (cluster_ip, ips) {
         ("", []) => {}
         ("", ips) => {
@@ -28,17 +28,17 @@ pub fn validate(errors: &mut Errors, spec: &ServiceSpec) {
         _ => {}
     }
     let families_path = SPEC.child("ipFamilies");
-    let families = spec.ip_families.given();
+    let families = spec.ip_families.or_empty();
     let mut seen = BTreeSet::new();
     for (i, family) in families.iter().enumerate() {
-        errors.one_of_if(families_path.index(i), Some(family), &["IPv4", "IPv6"]);
+        errors.one_of_if_set(families_path.index(i), Some(family), &["IPv4", "IPv6"]);
         if !seen.insert(family) {
             errors.duplicate(families_path.index(i), family.as_str());
         }
     }
     let policy_path = SPEC.child("ipFamilyPolicy");
     let policies = &["PreferDualStack", "RequireDualStack", "SingleStack"];
-    errors.one_of_if(policy_path, spec.ip_family_policy.as_deref(), policies);
+    errors.one_of_if_set(policy_path, spec.ip_family_policy.as_deref(), policies);
     let error_count = errors.0.len();
     for (i, address) in ips.iter().enumerate() {
         if i == 0 && address == "None" {
@@ -46,7 +46,7 @@ pub fn validate(errors: &mut Errors, spec: &ServiceSpec) {
                 errors.invalid(path, ips, "'None' must be the first and only value");
             }
         } else {
-            names::ip(errors, path.index(i), address);
+            names::validate_ip(errors, path.index(i), address);
         }
     }
     if ips.len() > 2 {
@@ -78,7 +78,7 @@ fn validate_ips_match_families(errors: &mut Errors, ips: &[String], families: &[
 /// Validates an external address, which must be routable.
 pub fn validate_external_ip(errors: &mut Errors, path: Path<'_>, address: &str) {
     let error_count = errors.0.len();
-    names::ip(errors, path, address);
+    names::validate_ip(errors, path, address);
     let Ok(ip) = address.parse::<IpAddr>() else {
         return;
     };

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::LoadBalancerStatus;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::{ip, names};
 use serde_json::Value;
@@ -18,16 +18,19 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    let ingress_points = status.ingress.given();
+    let ingress_points = status.ingress.or_empty();
     if !ingress_points.is_empty() && text(new, "/spec/type") != "LoadBalancer" {
         let detail = "may only be used when `spec.type` is 'LoadBalancer'";
         errors.forbidden(INGRESS, detail);
         return errors.0;
     }
     for (path, ingress_point) in INGRESS.items(ingress_points) {
-        let (address, host) = (ingress_point.ip.given(), ingress_point.hostname.given());
+        let (address, host) = (
+            ingress_point.ip.or_empty(),
+            ingress_point.hostname.or_empty(),
+        );
         if !address.is_empty() {
-            ip::legacy(&mut errors, path.child("ip"), address);
+            ip::validate_legacy(&mut errors, path.child("ip"), address);
         }
         let mode_path = path.child("ipMode");
         match ingress_point.ip_mode.as_deref() {
@@ -36,7 +39,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
             Some(_) if address.is_empty() => {
                 errors.forbidden(mode_path, "may not be specified when `ip` is not set");
             }
-            mode => errors.one_of_if(mode_path, mode, &["Proxy", "VIP"]),
+            mode => errors.one_of_if_set(mode_path, mode, &["Proxy", "VIP"]),
         }
         if !host.is_empty() {
             let path = path.child("hostname");

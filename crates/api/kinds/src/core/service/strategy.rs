@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::json::{
-    Fields, each, ensure, int, into_object, list, or, or_pointer, same, text, unset,
+    Fields, default_if_empty, default_if_null, ensure_object, int, is_unset, items_mut, list,
+    object_mut, semantic_eq, text,
 };
 use serde_json::{Value, json};
 
@@ -20,55 +21,55 @@ use crate::validation::is_empty_list;
 const AFFINITY_SECONDS: i64 = 10_800;
 
 pub fn default(service: &mut Value) {
-    let spec = ensure(into_object(service), "spec");
-    or(spec, "sessionAffinity", "None");
-    or(spec, "type", "ClusterIP");
+    let spec = ensure_object(object_mut(service), "spec");
+    default_if_empty(spec, "sessionAffinity", "None");
+    default_if_empty(spec, "type", "ClusterIP");
     match spec["sessionAffinity"].as_str() {
         Some("None") => {
             spec.remove("sessionAffinityConfig");
         }
         Some("ClientIP") => {
-            let config = ensure(spec, "sessionAffinityConfig");
-            let client_ip = ensure(config, "clientIP");
-            or_pointer(client_ip, "timeoutSeconds", AFFINITY_SECONDS);
+            let config = ensure_object(spec, "sessionAffinityConfig");
+            let client_ip = ensure_object(config, "clientIP");
+            default_if_null(client_ip, "timeoutSeconds", AFFINITY_SECONDS);
         }
         _ => {}
     }
-    for port in each(spec, "ports") {
-        or(port, "protocol", "TCP");
-        if unset(port, "targetPort") || port["targetPort"] == 0 {
+    for port in items_mut(spec, "ports") {
+        default_if_empty(port, "protocol", "TCP");
+        if is_unset(port, "targetPort") || port["targetPort"] == 0 {
             let number = port.get("port").cloned().unwrap_or_default();
             port.insert("targetPort".to_owned(), number);
         }
     }
     if spec["type"] != "ExternalName" {
-        or_pointer(spec, "internalTrafficPolicy", "Cluster");
+        default_if_null(spec, "internalTrafficPolicy", "Cluster");
     }
     if spec["type"] == "LoadBalancer" {
-        or_pointer(spec, "allocateLoadBalancerNodePorts", true);
+        default_if_null(spec, "allocateLoadBalancerNodePorts", true);
     }
     if is_externally_accessible(service) {
-        let spec = ensure(into_object(service), "spec");
-        or(spec, "externalTrafficPolicy", "Cluster");
+        let spec = ensure_object(object_mut(service), "spec");
+        default_if_empty(spec, "externalTrafficPolicy", "Cluster");
     }
     let balancer = service
         .pointer_mut("/status/loadBalancer")
         .and_then(Value::as_object_mut);
     for ingress in balancer
         .into_iter()
-        .flat_map(|balancer| each(balancer, "ingress"))
+        .flat_map(|balancer| items_mut(balancer, "ingress"))
     {
-        if !unset(ingress, "ip") {
-            or_pointer(ingress, "ipMode", "VIP");
+        if !is_unset(ingress, "ip") {
+            default_if_null(ingress, "ipMode", "VIP");
         }
     }
 }
 
 /// Resets the status and defaults `clusterIPs` and the IP families.
 pub fn prepare_create(service: &mut Value) {
-    into_object(service).insert("status".to_owned(), json!({"loadBalancer": {}}));
-    let spec = ensure(into_object(service), "spec");
-    if !unset(spec, "clusterIP") && is_empty_list(spec, "clusterIPs") {
+    object_mut(service).insert("status".to_owned(), json!({"loadBalancer": {}}));
+    let spec = ensure_object(object_mut(service), "spec");
+    if !is_unset(spec, "clusterIP") && is_empty_list(spec, "clusterIPs") {
         let address = spec["clusterIP"].clone();
         spec.insert("clusterIPs".to_owned(), json!([address]));
     }
@@ -102,7 +103,7 @@ fn release_secondary_family(new: &mut Value, old: &Value) {
 
 /// Sets the allocated cluster IP.
 pub fn set_cluster_ip(service: &mut Value, address: &str) {
-    let spec = ensure(into_object(service), "spec");
+    let spec = ensure_object(object_mut(service), "spec");
     spec.insert("clusterIP".to_owned(), address.into());
     spec.insert("clusterIPs".to_owned(), json!([address]));
 }
@@ -134,8 +135,8 @@ fn default_ip_families(service: &mut Value) {
     if families.is_empty() {
         families.push("IPv4".into());
     }
-    let spec = ensure(into_object(service), "spec");
-    or_pointer(spec, "ipFamilyPolicy", policy);
+    let spec = ensure_object(object_mut(service), "spec");
+    default_if_null(spec, "ipFamilyPolicy", policy);
     if has_manual_endpoints && spec["ipFamilyPolicy"] != "SingleStack" && families.len() == 1 {
         families.push(other_family(&families[0]).into());
     }
@@ -149,8 +150,8 @@ pub fn other_family(family: &Value) -> &'static str {
 /// Keeps the values that the server allocated if an update omits them.
 fn keep_allocated(new: &mut Value, old: &Value) {
     if needs_cluster_ip(old) && needs_cluster_ip(new) {
-        let spec = ensure(into_object(new), "spec");
-        if unset(spec, "clusterIP") {
+        let spec = ensure_object(object_mut(new), "spec");
+        if is_unset(spec, "clusterIP") {
             copy_field(spec, old, "clusterIP");
         }
         if is_empty_list(spec, "clusterIPs")
@@ -158,7 +159,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         {
             copy_field(spec, old, "clusterIPs");
         }
-        if unset(spec, "ipFamilyPolicy") {
+        if is_unset(spec, "ipFamilyPolicy") {
             copy_field(spec, old, "ipFamilyPolicy");
         }
         if is_empty_list(spec, "ipFamilies") {
@@ -172,7 +173,11 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         && needs_health_check_node_port(new)
         && int(new, "/spec/healthCheckNodePort") == 0
     {
-        copy_field(ensure(into_object(new), "spec"), old, "healthCheckNodePort");
+        copy_field(
+            ensure_object(object_mut(new), "spec"),
+            old,
+            "healthCheckNodePort",
+        );
     }
 }
 
@@ -190,7 +195,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
         .rev()
         .map(|port| (text(port, "/name"), int(port, "/nodePort")))
         .collect();
-    for port in each(ensure(into_object(new), "spec"), "ports") {
+    for port in items_mut(ensure_object(object_mut(new), "spec"), "ports") {
         if port.get("nodePort").and_then(Value::as_i64).unwrap_or(0) != 0 {
             continue;
         }
@@ -204,7 +209,8 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
 
 /// Drops the fields that only the old type uses, unless the update changed them.
 fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
-    let unchanged = |new: &Value, field: &str| same(&new["spec"][field], &old["spec"][field]);
+    let unchanged =
+        |new: &Value, field: &str| semantic_eq(&new["spec"][field], &old["spec"][field]);
     let mut dropped = Vec::new();
     if needs_cluster_ip(old) && !needs_cluster_ip(new) {
         dropped.extend([
@@ -228,21 +234,21 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
     dropped.retain(|field| unchanged(new, field));
     let drop_ports =
         needs_node_port(old) && !needs_node_port(new) && node_ports(new).eq(node_ports(old));
-    let spec = ensure(into_object(new), "spec");
+    let spec = ensure_object(object_mut(new), "spec");
     for field in dropped {
         spec.remove(field);
     }
-    for port in each(spec, "ports").filter(|_| drop_ports) {
+    for port in items_mut(spec, "ports").filter(|_| drop_ports) {
         port.remove("nodePort");
     }
 }
 
 /// Keeps `clusterIP` and `clusterIPs[0]` in sync when an old client changes only `clusterIP`.
 fn sync_cluster_ips(new: &mut Value, old: &Value) {
-    let same_list = same(&new["spec"]["clusterIPs"], &old["spec"]["clusterIPs"]);
+    let same_list = semantic_eq(&new["spec"]["clusterIPs"], &old["spec"]["clusterIPs"]);
     let previous = text(old, "/spec/clusterIP");
     let current = text(new, "/spec/clusterIP").to_owned();
-    let spec = ensure(into_object(new), "spec");
+    let spec = ensure_object(object_mut(new), "spec");
     if current == previous {
         return;
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<ServiceSpec>(&mut errors, object, old, "/spec") else {
         return errors.0;
     };
-    let meta = Meta::of(object);
+    let meta = Meta::new(object);
     if let (Some(mode), Some(hints)) = (
         meta.annotation(TOPOLOGY_MODE),
         meta.annotation(TOPOLOGY_HINTS),
@@ -37,8 +37,8 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let detail = format!("must match annotations[{TOPOLOGY_HINTS}] when both are specified");
         errors.invalid(path.key(TOPOLOGY_MODE), mode, detail);
     }
-    let ports = spec.ports.given();
-    if ports.is_empty() && !is_headless(&spec) && spec.type_.given() != "ExternalName" {
+    let ports = spec.ports.or_empty();
+    if ports.is_empty() && !is_headless(&spec) && spec.type_.or_empty() != "ExternalName" {
         errors.required(SPEC.child("ports"), "");
     }
     validate_type_specific_fields(&mut errors, &spec);
@@ -46,13 +46,16 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     for (path, port) in SPEC.child("ports").items(ports) {
         validate_port(&mut errors, &path, port, ports.len() > 1, &mut seen);
     }
-    names::labels(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
+    names::validate_label_map(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
     validate_session_affinity(&mut errors, &spec);
     addresses::validate(&mut errors, &spec);
-    for (path, address) in SPEC.child("externalIPs").items(spec.external_ips.given()) {
+    for (path, address) in SPEC
+        .child("externalIPs")
+        .items(spec.external_ips.or_empty())
+    {
         addresses::validate_external_ip(&mut errors, path, address);
     }
-    errors.one_of(SPEC.child("type"), spec.type_.given(), TYPES);
+    errors.one_of(SPEC.child("type"), spec.type_.or_empty(), TYPES);
     validate_unique_ports(&mut errors, &spec);
     validate_load_balancer(&mut errors, &spec);
     validate_traffic(&mut errors, object, &spec);
@@ -60,11 +63,11 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 pub fn is_headless(spec: &ServiceSpec) -> bool {
-    matches!(spec.cluster_ips.given(), [ip] if ip == "None")
+    matches!(spec.cluster_ips.or_empty(), [ip] if ip == "None")
 }
 
 fn validate_type_specific_fields(errors: &mut Errors, spec: &ServiceSpec) {
-    match spec.type_.given() {
+    match spec.type_.or_empty() {
         kind @ ("LoadBalancer" | "NodePort") if is_headless(spec) => {
             let path = SPEC.child("clusterIPs");
             let detail = format!("may not be set to 'None' for {kind} services");
@@ -72,8 +75,8 @@ fn validate_type_specific_fields(errors: &mut Errors, spec: &ServiceSpec) {
         }
         "ExternalName" => {
             for (field, is_set) in [
-                ("clusterIPs", !spec.cluster_ips.given().is_empty()),
-                ("ipFamilies", !spec.ip_families.given().is_empty()),
+                ("clusterIPs", !spec.cluster_ips.or_empty().is_empty()),
+                ("ipFamilies", !spec.ip_families.or_empty().is_empty()),
                 ("ipFamilyPolicy", spec.ip_family_policy.is_some()),
             ] {
                 if is_set {
@@ -81,7 +84,7 @@ fn validate_type_specific_fields(errors: &mut Errors, spec: &ServiceSpec) {
                     errors.forbidden(SPEC.child(field), detail);
                 }
             }
-            let name = spec.external_name.given();
+            let name = spec.external_name.or_empty();
             let name = name.strip_suffix('.').unwrap_or(name);
             let path = SPEC.child("externalName");
             errors.check_required(path, name, names::dns1123_subdomain);
@@ -97,7 +100,7 @@ fn validate_port<'a>(
     needs_name: bool,
     seen: &mut BTreeSet<&'a str>,
 ) {
-    let name = port.name.given();
+    let name = port.name.or_empty();
     if !name.is_empty() {
         errors.check(path.child("name"), name, names::dns1123_label);
         if !seen.insert(name) {
@@ -107,7 +110,7 @@ fn validate_port<'a>(
         errors.required(path.child("name"), "");
     }
     errors.port_number(path.child("port"), port.port);
-    let protocol = port.protocol.given();
+    let protocol = port.protocol.or_empty();
     errors.one_of(path.child("protocol"), protocol, &["SCTP", "TCP", "UDP"]);
     let target = port.target_port.clone().unwrap_or(IntOrString::Int(0));
     handlers::validate_port(errors, path.child("targetPort"), &target);
@@ -119,10 +122,10 @@ fn validate_port<'a>(
 fn validate_unique_ports(errors: &mut Errors, spec: &ServiceSpec) {
     let list_path = SPEC.child("ports");
     let (mut node_ports, mut ports) = (BTreeSet::new(), BTreeSet::new());
-    for (path, port) in list_path.items(spec.ports.given()) {
-        let protocol = port.protocol.given();
+    for (path, port) in list_path.items(spec.ports.or_empty()) {
+        let protocol = port.protocol.or_empty();
         if let Some(node_port) = port.node_port.filter(|port| *port != 0) {
-            if spec.type_.given() == "ClusterIP" {
+            if spec.type_.or_empty() == "ClusterIP" {
                 let detail = "may not be used when `type` is 'ClusterIP'";
                 errors.forbidden(path.child("nodePort"), detail);
             }
@@ -142,7 +145,7 @@ fn validate_unique_ports(errors: &mut Errors, spec: &ServiceSpec) {
 }
 
 fn validate_session_affinity(errors: &mut Errors, spec: &ServiceSpec) {
-    let affinity = spec.session_affinity.given();
+    let affinity = spec.session_affinity.or_empty();
     let supported = &["ClientIP", "None"];
     errors.one_of(SPEC.child("sessionAffinity"), affinity, supported);
     let path = SPEC.child("sessionAffinityConfig");
@@ -168,14 +171,14 @@ fn validate_session_affinity(errors: &mut Errors, spec: &ServiceSpec) {
 }
 
 fn validate_load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
-    let is_load_balancer = spec.type_.given() == "LoadBalancer";
-    let ranges = spec.load_balancer_source_ranges.given();
+    let is_load_balancer = spec.type_.or_empty() == "LoadBalancer";
+    let ranges = spec.load_balancer_source_ranges.or_empty();
     let path = SPEC.child("LoadBalancerSourceRanges");
     if !ranges.is_empty() && !is_load_balancer {
         errors.forbidden(path, LOAD_BALANCER_ONLY);
     }
     for (i, range) in ranges.iter().enumerate() {
-        names::cidr(errors, path.index(i), range.trim());
+        names::validate_cidr(errors, path.index(i), range.trim());
     }
     match spec.allocate_load_balancer_node_ports {
         Some(_) if !is_load_balancer => {
@@ -200,7 +203,7 @@ fn validate_load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
 fn validate_traffic(errors: &mut Errors, object: &Value, spec: &ServiceSpec) {
     let policies = &["Cluster", "Local"];
     let path = SPEC.child("externalTrafficPolicy");
-    let external = spec.external_traffic_policy.given();
+    let external = spec.external_traffic_policy.or_empty();
     if is_externally_accessible(object) {
         errors.one_of(path, external, policies);
     } else if !external.is_empty() {
@@ -220,13 +223,13 @@ fn validate_traffic(errors: &mut Errors, object: &Value, spec: &ServiceSpec) {
     }
     let path = SPEC.child("internalTrafficPolicy");
     match spec.internal_traffic_policy.as_deref() {
-        None if spec.type_.given() != "ExternalName" => errors.required(path, ""),
-        policy => errors.one_of_if(path, policy, policies),
+        None if spec.type_.or_empty() != "ExternalName" => errors.required(path, ""),
+        policy => errors.one_of_if_set(path, policy, policies),
     }
     let distributions = &["PreferClose", "PreferSameNode", "PreferSameZone"];
     let distribution = spec.traffic_distribution.as_deref();
     let path = SPEC.child("trafficDistribution");
-    errors.one_of_if(path, distribution, distributions);
+    errors.one_of_if_set(path, distribution, distributions);
 }
 
 #[cfg(test)]

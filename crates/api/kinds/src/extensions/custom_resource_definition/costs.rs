@@ -4,7 +4,7 @@
 //! A rule below a list is evaluated once per item, so its cost is multiplied by the list's maximum length.
 
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_scheme::custom::rules::{Priced, bound_of, most_in_a_request};
+use kontiki_scheme::custom::rules::{ExpressionCost, max_cardinality, max_elements};
 use kontiki_scheme::custom::structural::Structural;
 
 const EXPRESSION_LIMIT: u64 = 10_000_000;
@@ -22,7 +22,7 @@ impl Cardinality {
 
     /// The cardinality within the lists or maps of a schema.
     pub(super) fn inside(self, schema: &Structural) -> Self {
-        let both = self.0.zip(bound_of(schema));
+        let both = self.0.zip(max_elements(schema));
         Self(both.map(|(outer, inner)| outer.saturating_mul(inner)))
     }
 }
@@ -41,7 +41,7 @@ impl Costs {
         schema: &Structural,
         is_resource: bool,
         cardinality: Cardinality,
-        priced: Vec<Priced>,
+        priced: Vec<ExpressionCost>,
     ) -> Vec<FieldError> {
         let mut errors = Vec::new();
         if priced.is_empty() {
@@ -49,8 +49,13 @@ impl Costs {
         }
         let times = cardinality
             .0
-            .unwrap_or_else(|| most_in_a_request(schema, is_resource));
-        for Priced { path, what, cost } in priced {
+            .unwrap_or_else(|| max_cardinality(schema, is_resource));
+        for ExpressionCost {
+            path,
+            field: what,
+            cost,
+        } in priced
+        {
             // Upstream counts a `messageExpression` once, regardless of the cardinality.
             let cost = match what {
                 "rule" => cost.saturating_mul(times),

@@ -6,7 +6,7 @@ use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::size::{Budget, MAX_OBJECTS};
 use kontiki_base::limits::REQUEST_BYTES;
 use kontiki_scheme::custom::structural::Structural;
-use kontiki_scheme::custom::{MAX_STEPS, default_by, prune, rules, validate_by};
+use kontiki_scheme::custom::{MAX_STEPS, apply_defaults, prune, rules, validate_value};
 use serde_json::Value;
 
 use super::costs::{Cardinality, Costs};
@@ -118,9 +118,14 @@ fn walk(
         validate_default(path, schema, defaults, errors);
         let is_resource = position.is_root || schema["x-kubernetes-embedded-resource"] == true;
         if schema["x-kubernetes-validations"].is_array() {
-            let subschema = Structural::of(schema);
+            let subschema = Structural::from_json(schema);
             let mut priced = Vec::new();
-            errors.extend(rules::check(&subschema, is_resource, path, &mut priced));
+            errors.extend(rules::validate_rules(
+                &subschema,
+                is_resource,
+                path,
+                &mut priced,
+            ));
             errors.extend(costs.count(&subschema, is_resource, position.cardinality, priced));
         }
     }
@@ -135,7 +140,9 @@ fn walk(
     for keyword in ["additionalProperties", "items"] {
         if let Some(subschema @ Value::Object(_)) = schema.get(keyword) {
             let inside = Position {
-                cardinality: position.cardinality.inside(&Structural::bounds_of(schema)),
+                cardinality: position
+                    .cardinality
+                    .inside(&Structural::from_json_shallow(schema)),
                 ..child
             };
             walk(
@@ -375,16 +382,16 @@ fn validate_default(
         return;
     };
     let field_path = format!("{path}.default");
-    let subschema = Structural::of(schema);
+    let subschema = Structural::from_json(schema);
     let mut pruned = value.clone();
     if !prune(&subschema, &mut pruned).is_empty() {
         let detail = "must not have unknown fields";
         errors.push(FieldError::invalid(field_path.clone(), value, detail));
     }
-    if let Err(error) = default_by(&subschema, &mut pruned, &mut budget.size) {
+    if let Err(error) = apply_defaults(&subschema, &mut pruned, &mut budget.size) {
         return errors.push(FieldError::forbidden(field_path, error.0));
     }
-    for mut error in validate_by(&subschema, &pruned, None, &mut budget.steps_left) {
+    for mut error in validate_value(&subschema, &pruned, None, &mut budget.steps_left) {
         error.field = match error.field.as_str() {
             "<nil>" => field_path.clone(),
             field => format!("{field_path}.{field}"),

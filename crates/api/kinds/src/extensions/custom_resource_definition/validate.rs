@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::meta::Meta;
-use kontiki_scheme::custom::naming::{APPROVED, Approval, approval, is_protected};
+use kontiki_scheme::custom::naming::{APPROVAL_ANNOTATION, Approval, approval, is_protected};
 use serde_json::Value;
 
 use super::{conversion, names, text, versions, versions_of};
@@ -130,22 +130,26 @@ fn validate_status_fields(new: &Value) -> Vec<FieldError> {
 /// A definition in a protected Kubernetes group needs the API approval annotation.
 fn validate_approval(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let group = text(&new["spec"], "group");
-    let annotation = |object: &Value| Meta::of(object).annotation(APPROVED).map(str::to_owned);
+    let annotation = |object: &Value| {
+        Meta::new(object)
+            .annotation(APPROVAL_ANNOTATION)
+            .map(str::to_owned)
+    };
     if !is_protected(group) || old.is_some_and(|old| annotation(old) == annotation(new)) {
         return Vec::new();
     }
-    let path = format!("metadata.annotations[{APPROVED}]");
+    let path = format!("metadata.annotations[{APPROVAL_ANNOTATION}]");
     match approval(new) {
-        Approval::Given(_) | Approval::Bypassed(_) => Vec::new(),
+        Approval::Approved(_) | Approval::Bypassed(_) => Vec::new(),
         Approval::Missing => {
             let detail = format!(
-                "protected groups must have approval annotation {APPROVED:?}, see {APPROVAL_PAGE}"
+                "protected groups must have approval annotation {APPROVAL_ANNOTATION:?}, see {APPROVAL_PAGE}"
             );
             vec![FieldError::required(path, detail)]
         }
         Approval::Invalid(value) => {
             let detail = format!(
-                "protected groups must have approval annotation {APPROVED:?} with either a URL or a reason starting with \"unapproved\", see {APPROVAL_PAGE}"
+                "protected groups must have approval annotation {APPROVAL_ANNOTATION:?} with either a URL or a reason starting with \"unapproved\", see {APPROVAL_PAGE}"
             );
             vec![FieldError::invalid(path, value, detail)]
         }

@@ -6,7 +6,7 @@ use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::names::dns1035_label;
 use kontiki_scheme::custom::json_path::JsonPath;
 use kontiki_scheme::custom::structural_validation;
-use kontiki_scheme::custom::structural_validation::{each_distinct, schemas};
+use kontiki_scheme::custom::structural_validation::{distinct_versions, schemas};
 use serde_json::Value;
 
 use super::{bounds, joined_error, schema, text, versions_of};
@@ -43,13 +43,13 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
             errors.push(FieldError::required(path, "schemas are required"));
         }
     }
-    for (base_path, version) in each_distinct(definition, "subresources", "subresources") {
+    for (base_path, version) in distinct_versions(definition, "subresources", "subresources") {
         errors.extend(validate_scale(
             &base_path,
             &version["subresources"]["scale"],
         ));
     }
-    for (base_path, version) in each_distinct(
+    for (base_path, version) in distinct_versions(
         definition,
         "additionalPrinterColumns",
         "additionalPrinterColumns",
@@ -62,7 +62,9 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
             ));
         }
     }
-    for (base_path, version) in each_distinct(definition, "selectableFields", "selectableFields") {
+    for (base_path, version) in
+        distinct_versions(definition, "selectableFields", "selectableFields")
+    {
         errors.extend(validate_selectable_fields(&base_path, version));
     }
     let stored: HashSet<&Value> = old
@@ -71,7 +73,7 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
         .map(|(_, open_api_schema)| open_api_schema)
         .collect();
     let mut defaults = schema::DefaultsBudget::new();
-    for (base_path, version) in each_distinct(definition, "schema", "validation") {
+    for (base_path, version) in distinct_versions(definition, "schema", "validation") {
         let Some(open_api_schema) = version["schema"].get("openAPIV3Schema") else {
             continue;
         };

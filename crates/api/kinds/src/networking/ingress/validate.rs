@@ -6,7 +6,7 @@ use k8s_openapi::api::networking::v1::{
     IngressSpec,
 };
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::{ip, names};
 use serde_json::Value;
@@ -21,21 +21,21 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<IngressSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    if spec.rules.given().is_empty() && spec.default_backend.is_none() {
+    if spec.rules.or_empty().is_empty() && spec.default_backend.is_none() {
         let detail = "either `defaultBackend` or `rules` must be specified";
         errors.invalid(SPEC, to_value(&spec.rules), detail);
     }
     if let Some(item) = &spec.default_backend {
         validate_backend(&mut errors, &SPEC.child("defaultBackend"), item);
     }
-    for (path, item) in SPEC.child("rules").items(spec.rules.given()) {
+    for (path, item) in SPEC.child("rules").items(spec.rules.or_empty()) {
         validate_rule(&mut errors, &path, item);
     }
     validate_tls(&mut errors, &spec);
     if let Some(class) = spec.ingress_class_name.as_deref() {
         let path = SPEC.child("ingressClassName");
         errors.check(path, class, names::dns1123_subdomain);
-        let annotation = Meta::of(new).annotation(CLASS_ANNOTATION);
+        let annotation = Meta::new(new).annotation(CLASS_ANNOTATION);
         if let Some(other) = annotation.filter(|other| old.is_none() && *other != class) {
             let path = Path::root("annotations");
             let detail = "must match `ingressClassName` when both are specified";
@@ -53,9 +53,9 @@ pub fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
         return errors.0;
     };
     let list_path = Path::root("status.loadBalancer.ingress");
-    for (path, point) in list_path.items(status.ingress.given()) {
+    for (path, point) in list_path.items(status.ingress.or_empty()) {
         if let Some(address) = point.ip.as_deref().filter(|address| !address.is_empty()) {
-            ip::legacy(&mut errors, path.child("ip"), address);
+            ip::validate_legacy(&mut errors, path.child("ip"), address);
         }
         if let Some(name) = point.hostname.as_deref().filter(|name| !name.is_empty()) {
             let path = path.child("hostname");
@@ -82,8 +82,8 @@ fn validate_host(errors: &mut Errors, path: Path<'_>, host: &str) {
 }
 
 fn validate_tls(errors: &mut Errors, spec: &IngressSpec) {
-    for (path, tls) in SPEC.child("tls").items(spec.tls.given()) {
-        for (path, name) in path.child("hosts").items(tls.hosts.given()) {
+    for (path, tls) in SPEC.child("tls").items(spec.tls.or_empty()) {
+        for (path, name) in path.child("hosts").items(tls.hosts.or_empty()) {
             validate_host(errors, path, name);
         }
         if let Some(name) = tls.secret_name.as_deref().filter(|name| !name.is_empty()) {
@@ -108,7 +108,7 @@ fn validate_rule(errors: &mut Errors, field_path: &Path<'_>, rule: &IngressRule)
 }
 
 fn validate_http_path(errors: &mut Errors, field_path: &Path<'_>, path: &HTTPIngressPath) {
-    let text = path.path.given();
+    let text = path.path.or_empty();
     let path_path = field_path.child("path");
     let is_absolute = text.starts_with('/');
     match path.path_type.as_str() {
@@ -154,7 +154,7 @@ fn validate_service(errors: &mut Errors, path: &Path<'_>, service: &IngressServi
     let name = service.name.as_str();
     errors.check_required(name_path, name, names::dns1035_label);
     let port = service.port.clone().unwrap_or_default();
-    match (port.name.given(), port.number.unwrap_or_default()) {
+    match (port.name.or_empty(), port.number.unwrap_or_default()) {
         ("", 0) => errors.required(*path, "port name or number is required"),
         ("", number) => {
             errors.port_number(path.child("service.port.number"), number);
@@ -169,7 +169,7 @@ fn validate_reference(errors: &mut Errors, path: &Path<'_>, reference: &TypedLoc
         errors.check(path.child("apiGroup"), group, names::dns1123_subdomain);
     }
     for (field, value) in [("kind", &reference.kind), ("name", &reference.name)] {
-        names::required_segment(errors, path.child(field), value);
+        names::validate_required_segment(errors, path.child(field), value);
     }
 }
 

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Volume, VolumeProjection};
 use kontiki_apimachinery::field_error::go_quote;
-use kontiki_apimachinery::field_path::Given;
+use kontiki_apimachinery::field_path::OrEmpty;
 
 use super::is_full;
 
@@ -55,21 +55,21 @@ pub(super) fn warn(warnings: &mut Vec<String>, volumes: &[Volume]) {
         };
         if let Some(source) = &volume.config_map {
             let describe_source = || format!("ConfigMap {}", go_quote(&source.name));
-            warn_about(&describe_source, &key_files(source.items.given(), None));
+            warn_about(&describe_source, &key_files(source.items.or_empty(), None));
         }
         if let Some(source) = &volume.secret {
-            let describe_source = || format!("Secret {}", go_quote(source.secret_name.given()));
-            warn_about(&describe_source, &key_files(source.items.given(), None));
+            let describe_source = || format!("Secret {}", go_quote(source.secret_name.or_empty()));
+            warn_about(&describe_source, &key_files(source.items.or_empty(), None));
         }
         if let Some(source) = &volume.downward_api {
             let describe_source = || "DownwardAPI".to_owned();
             warn_about(
                 &describe_source,
-                &downward_api_files(source.items.given(), None),
+                &downward_api_files(source.items.or_empty(), None),
             );
         }
         if let Some(source) = &volume.projected {
-            let files = source.sources.given().iter().flat_map(projected_files);
+            let files = source.sources.or_empty().iter().flat_map(projected_files);
             warn_about(&|| "Projected".to_owned(), &files.collect::<Vec<_>>());
         }
     }
@@ -108,12 +108,12 @@ fn downward_api_files<'a>(
 fn projected_files(source: &VolumeProjection) -> Vec<File<'_>> {
     if let Some(map) = &source.config_map {
         let origin = ("ConfigMap", Some(map.name.as_str()));
-        key_files(map.items.given(), Some(origin))
+        key_files(map.items.or_empty(), Some(origin))
     } else if let Some(secret) = &source.secret {
         let origin = ("Secret", Some(secret.name.as_str()));
-        key_files(secret.items.given(), Some(origin))
+        key_files(secret.items.or_empty(), Some(origin))
     } else if let Some(downward) = &source.downward_api {
-        downward_api_files(downward.items.given(), Some(("DownwardAPI", None)))
+        downward_api_files(downward.items.or_empty(), Some(("DownwardAPI", None)))
     } else if let Some(token) = &source.service_account_token {
         vec![file(&token.path, Some(("ServiceAccountToken", None)))]
     } else {

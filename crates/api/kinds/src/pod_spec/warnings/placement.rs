@@ -1,7 +1,7 @@
 //! Warnings about scheduling: deprecated labels of nodes, and selectors that select nothing.
 
 use k8s_openapi::api::core::v1::{Affinity, NodeSelectorTerm, PodAffinityTerm, PodSpec};
-use kontiki_apimachinery::field_path::{Given, Path};
+use kontiki_apimachinery::field_path::{OrEmpty, Path};
 
 use crate::deprecated_labels;
 
@@ -29,14 +29,14 @@ pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec
         }
         let preferred = nodes
             .preferred_during_scheduling_ignored_during_execution
-            .given();
+            .or_empty();
         let list_path = path.child("preferredDuringSchedulingIgnoredDuringExecution");
         for (path, item) in list_path.items(preferred) {
             warn_node_selector_term(warnings, &path.child("preference"), &item.preference);
         }
     }
     let list_path = path.child("topologySpreadConstraints");
-    for (path, constraint) in list_path.items(spec.topology_spread_constraints.given()) {
+    for (path, constraint) in list_path.items(spec.topology_spread_constraints.or_empty()) {
         let key = &constraint.topology_key;
         if let Some(warning) = deprecated_labels::message(key) {
             warnings.push(format!("{}: {key} is {warning}", path.child("topologyKey")));
@@ -49,7 +49,7 @@ pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec
 
 fn warn_node_selector_term(warnings: &mut Vec<String>, path: &Path<'_>, term: &NodeSelectorTerm) {
     let list_path = path.child("matchExpressions");
-    for (i, requirement) in term.match_expressions.given().iter().enumerate() {
+    for (i, requirement) in term.match_expressions.or_empty().iter().enumerate() {
         if let Some(warning) = deprecated_labels::message(&requirement.key) {
             let path = list_path.index(i);
             warnings.push(format!(
@@ -72,20 +72,20 @@ pub(super) fn warn_missing_selectors(
         (
             attraction
                 .required_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
             attraction
                 .preferred_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
         )
     });
     let repulsion = affinity.pod_anti_affinity.as_ref().map(|repulsion| {
         (
             repulsion
                 .required_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
             repulsion
                 .preferred_during_scheduling_ignored_during_execution
-                .given(),
+                .or_empty(),
         )
     });
     for (field, terms) in [("podAffinity", attraction), ("podAntiAffinity", repulsion)] {

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 
 use k8s_openapi::api::core::v1::{ContainerPort, PodSpec};
 use kontiki_apimachinery::field_error::go_quote;
-use kontiki_apimachinery::field_path::{Given, Path};
+use kontiki_apimachinery::field_path::{OrEmpty, Path};
 
 use super::is_full;
 
@@ -36,12 +36,12 @@ pub(super) fn warn(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) 
             return;
         }
         let port = entry.port;
-        if !port.host_ip.given().is_empty() && host_port(port) == 0 {
+        if !port.host_ip.or_empty().is_empty() && host_port(port) == 0 {
             let (path, port) = (entry.field_path(path), format_like_go(port));
             warnings.push(format!("{path}: hostIP set without hostPort: {port}"));
         }
         let others = seen
-            .entry((port.container_port, port.protocol.given()))
+            .entry((port.container_port, port.protocol.or_empty()))
             .or_default();
         for other in others.iter() {
             if let Some(kind) = conflict(port, other.port) {
@@ -58,13 +58,13 @@ pub(super) fn warn(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) 
 
 fn all_ports(spec: &PodSpec) -> Vec<PortEntry<'_>> {
     let lists = [
-        ("initContainers", spec.init_containers.given()),
+        ("initContainers", spec.init_containers.or_empty()),
         ("containers", &spec.containers),
     ];
     let mut all_ports = Vec::new();
     for (list, containers) in lists {
         for (i, container) in containers.iter().enumerate() {
-            for (j, port) in container.ports.given().iter().enumerate() {
+            for (j, port) in container.ports.or_empty().iter().enumerate() {
                 let position = (list, i, j);
                 all_ports.push(PortEntry { position, port });
             }
@@ -80,7 +80,7 @@ fn host_port(port: &ContainerPort) -> i32 {
 /// The conflict between two definitions with the same port and protocol, if any.
 fn conflict(port: &ContainerPort, other: &ContainerPort) -> Option<&'static str> {
     let (number, other_number) = (host_port(port), host_port(other));
-    let (ip, other_ip) = (port.host_ip.given(), other.host_ip.given());
+    let (ip, other_ip) = (port.host_ip.or_empty(), other.host_ip.or_empty());
     if number == other_number && ip == other_ip {
         Some("duplicate")
     } else if number == 0 || other_number == 0 {
@@ -99,7 +99,7 @@ fn warn_duplicate_names(warnings: &mut Vec<String>, path: &Path<'_>, ports: &[Po
         if is_full(warnings) {
             return;
         }
-        let name = entry.port.name.given();
+        let name = entry.port.name.or_empty();
         match seen.entry(name) {
             _ if name.is_empty() => {}
             Entry::Vacant(vacant) => {
@@ -121,11 +121,11 @@ fn warn_duplicate_names(warnings: &mut Vec<String>, path: &Path<'_>, ports: &[Po
 fn format_like_go(port: &ContainerPort) -> String {
     format!(
         "{{Name:{} HostPort:{} ContainerPort:{} Protocol:{} HostIP:{}}}",
-        port.name.given(),
+        port.name.or_empty(),
         host_port(port),
         port.container_port,
-        port.protocol.given(),
-        port.host_ip.given()
+        port.protocol.or_empty(),
+        port.host_ip.or_empty()
     )
 }
 

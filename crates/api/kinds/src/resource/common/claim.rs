@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use k8s_openapi::api::resource::v1::{
     DeviceClaim, DeviceConstraint, DeviceRequest, DeviceSelector,
 };
-use kontiki_apimachinery::field_path::{Errors, Given, Path};
-use kontiki_apimachinery::json::{Fields, child, each, or, or_zero};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::json::{Fields, child_mut, default_if_empty, default_if_zero, items_mut};
 use kontiki_apimachinery::names;
 use serde_json::Value;
 
 use super::config;
 use super::names::{check_len, validate_fully_qualified_name};
-use crate::resource::devices::compile;
+use crate::resource::devices::compile_selector;
 
 const MAX_REQUESTS: usize = 32;
 const MAX_SUBREQUESTS: usize = 8;
@@ -24,40 +24,40 @@ const INVALID_REFERENCE: &str = "must be the name of a request in the claim or t
                                separated by '/'";
 
 pub fn default(spec: &mut Fields) {
-    let Some(devices) = child(spec, "devices") else {
+    let Some(devices) = child_mut(spec, "devices") else {
         return;
     };
-    for request in each(devices, "requests") {
-        if let Some(exactly) = child(request, "exactly") {
+    for request in items_mut(devices, "requests") {
+        if let Some(exactly) = child_mut(request, "exactly") {
             default_count(exactly);
         }
-        each(request, "firstAvailable").for_each(default_count);
+        items_mut(request, "firstAvailable").for_each(default_count);
     }
 }
 
 fn default_count(request: &mut Fields) {
-    or(request, "allocationMode", "ExactCount");
+    default_if_empty(request, "allocationMode", "ExactCount");
     if request["allocationMode"] == "ExactCount" {
-        or_zero(request, "count", 1);
+        default_if_zero(request, "count", 1);
     }
 }
 
 /// Drops the fields of disabled features.
 pub fn drop_disabled(spec: &mut Fields) {
-    let Some(devices) = child(spec, "devices") else {
+    let Some(devices) = child_mut(spec, "devices") else {
         return;
     };
     let drop = |request: &mut Fields| {
         request.remove("tolerations");
         request.remove("capacity");
     };
-    for request in each(devices, "requests") {
-        if let Some(exactly) = child(request, "exactly") {
+    for request in items_mut(devices, "requests") {
+        if let Some(exactly) = child_mut(request, "exactly") {
             drop(exactly);
         }
-        each(request, "firstAvailable").for_each(drop);
+        items_mut(request, "firstAvailable").for_each(drop);
     }
-    for constraint in each(devices, "constraints") {
+    for constraint in items_mut(devices, "constraints") {
         constraint.remove("distinctAttribute");
     }
 }
@@ -70,13 +70,13 @@ impl<'a> RequestNames<'a> {
         let item = |request: &'a DeviceRequest| {
             let names = request
                 .first_available
-                .given()
+                .or_empty()
                 .iter()
                 .map(|item| item.name.as_str())
                 .collect();
             (request.name.as_str(), names)
         };
-        Self(claim.requests.given().iter().map(item).collect())
+        Self(claim.requests.or_empty().iter().map(item).collect())
     }
 
     fn has(&self, reference: &str) -> bool {
@@ -119,7 +119,7 @@ impl<'a> RequestNames<'a> {
 
 pub fn validate(errors: &mut Errors, path: &Path<'_>, claim: &DeviceClaim) {
     let request_names = RequestNames::new(claim);
-    let requests = claim.requests.given();
+    let requests = claim.requests.or_empty();
     let list_path = path.child("requests");
     if check_len(errors, list_path, requests.len(), MAX_REQUESTS) {
         for (i, value) in requests.iter().enumerate() {
@@ -132,17 +132,17 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, claim: &DeviceClaim) {
         );
     }
     let list_path = path.child("constraints");
-    let constraints = claim.constraints.given();
+    let constraints = claim.constraints.or_empty();
     if check_len(errors, list_path, constraints.len(), MAX_CONSTRAINTS) {
         for (i, value) in constraints.iter().enumerate() {
             validate_constraint(errors, &list_path.index(i), value, &request_names);
         }
     }
     let list_path = path.child("config");
-    let configs = claim.config.given();
+    let configs = claim.config.or_empty();
     if check_len(errors, list_path, configs.len(), MAX_CONFIGS) {
         for (path, value) in list_path.items(configs) {
-            request_names.validate_all(errors, &path.child("requests"), value.requests.given());
+            request_names.validate_all(errors, &path.child("requests"), value.requests.or_empty());
             config::validate(errors, &path, value.opaque.as_ref(), false);
         }
     }
@@ -165,14 +165,14 @@ fn validate_request(errors: &mut Errors, path: &Path<'_>, request: &DeviceReques
     const EXACTLY_ONE: &str = "exactly one of `exactly` or `firstAvailable` is required";
     let name = request.name.as_str();
     errors.check(path.child("name"), name, names::dns1123_label);
-    let subrequests = request.first_available.given();
+    let subrequests = request.first_available.or_empty();
     match (&request.exactly, subrequests) {
         (None, []) => errors.required(*path, EXACTLY_ONE),
         (Some(exactly), []) => {
             let requirements = DeviceRequirements {
                 class: &exactly.device_class_name,
-                validate_selectors: exactly.selectors.given(),
-                mode: exactly.allocation_mode.given(),
+                validate_selectors: exactly.selectors.or_empty(),
+                mode: exactly.allocation_mode.or_empty(),
                 count: exactly.count.unwrap_or_default(),
             };
             requirements.validate(errors, &path.child("exactly"));
@@ -190,8 +190,8 @@ fn validate_request(errors: &mut Errors, path: &Path<'_>, request: &DeviceReques
                 errors.check(path.child("name"), &item.name, names::dns1123_label);
                 let requirements = DeviceRequirements {
                     class: &item.device_class_name,
-                    validate_selectors: item.selectors.given(),
-                    mode: item.allocation_mode.given(),
+                    validate_selectors: item.selectors.or_empty(),
+                    mode: item.allocation_mode.or_empty(),
                     count: item.count.unwrap_or_default(),
                 };
                 requirements.validate(errors, &path);
@@ -247,7 +247,7 @@ pub fn validate_selectors(errors: &mut Errors, path: &Path<'_>, selectors: &[Dev
                 errors.too_long(path.child("cel.expression"), MAX_EXPRESSION_BYTES);
             }
             Some(cel) => {
-                if let Err(error) = compile(&cel.expression) {
+                if let Err(error) = compile_selector(&cel.expression) {
                     let path = path.child("cel.expression");
                     errors.invalid(path, cel.expression.as_str(), error.detail());
                 }
@@ -262,7 +262,11 @@ fn validate_constraint(
     constraint: &DeviceConstraint,
     request_names: &RequestNames<'_>,
 ) {
-    request_names.validate_all(errors, &path.child("requests"), constraint.requests.given());
+    request_names.validate_all(
+        errors,
+        &path.child("requests"),
+        constraint.requests.or_empty(),
+    );
     match constraint.match_attribute.as_deref() {
         Some(name) => validate_fully_qualified_name(errors, path.child("matchAttribute"), name),
         None => errors.required(path.child("matchAttribute"), ""),

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::resource::v1::OpaqueDeviceConfiguration;
 use kontiki_apimachinery::field_path::{Errors, Path, to_value};
-use kontiki_apimachinery::names::csi_driver;
+use kontiki_apimachinery::names::validate_csi_driver_name;
 use serde_json::Value;
 
 const MAX_PARAMETERS_BYTES: usize = 10 * 1024;
@@ -18,7 +18,7 @@ pub fn validate(
     let Some(opaque) = opaque else {
         return errors.required(path, "");
     };
-    csi_driver(errors, path.child("driver"), &opaque.driver);
+    validate_csi_driver_name(errors, path.child("driver"), &opaque.driver);
     let max = (!is_stored).then_some(MAX_PARAMETERS_BYTES);
     validate_json_object(
         errors,

@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute};
 use kontiki_apimachinery::field_path::{Errors, Path, to_value};
-use kontiki_apimachinery::json::{Fields, child};
+use kontiki_apimachinery::json::{Fields, child_mut};
 use kontiki_apimachinery::names;
 
 use super::names::{is_semver, validate_qualified_name};
@@ -27,7 +27,7 @@ pub fn drop_disabled(device: &mut Fields) {
     ] {
         device.remove(field);
     }
-    let capacities = child(device, "capacity").into_iter();
+    let capacities = child_mut(device, "capacity").into_iter();
     for (_, capacity) in capacities.flatten() {
         if let Some(capacity) = capacity.as_object_mut() {
             capacity.remove("requestPolicy");

@@ -1,7 +1,7 @@
 //! Names of pools, attributes and requests.
 
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::names::{csi_driver, dns1123_subdomain, regex_error};
+use kontiki_apimachinery::names::{dns1123_subdomain, regex_error, validate_csi_driver_name};
 
 const MAX_POOL_BYTES: usize = 253;
 const MAX_ID_BYTES: usize = 32;
@@ -36,7 +36,7 @@ pub fn validate_qualified_name(errors: &mut Errors, path: Path<'_>, name: &str) 
             if domain.is_empty() {
                 errors.invalid(path, "", "the domain must not be empty");
             } else {
-                csi_driver(errors, path, domain);
+                validate_csi_driver_name(errors, path, domain);
             }
             if id.is_empty() {
                 errors.invalid(path, "", "the name must not be empty");

@@ -6,10 +6,10 @@ use k8s_openapi::api::resource::v1::{
     AllocatedDeviceStatus, AllocationResult, DeviceAllocationConfiguration, NetworkDeviceData,
     ResourceClaimConsumerReference, ResourceClaimStatus,
 };
-use kontiki_apimachinery::field_path::{Errors, Given, Path, to_value};
-use kontiki_apimachinery::ip::interface_messages;
-use kontiki_apimachinery::json::{Fields, child, each, list};
-use kontiki_apimachinery::names::csi_driver;
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::ip::validate_interface_address;
+use kontiki_apimachinery::json::{Fields, child_mut, items_mut, list};
+use kontiki_apimachinery::names::validate_csi_driver_name;
 use kontiki_apimachinery::{conditions, names};
 use serde_json::{Value, json};
 
@@ -29,10 +29,10 @@ const MAX_HARDWARE_ADDRESS_BYTES: usize = 128;
 
 /// Drops the fields of disabled features.
 pub fn drop_disabled(status: &mut Fields) {
-    if let Some(allocation) = child(status, "allocation") {
+    if let Some(allocation) = child_mut(status, "allocation") {
         allocation.remove("allocationTimestamp");
-        if let Some(devices) = child(allocation, "devices") {
-            for result in each(devices, "results") {
+        if let Some(devices) = child_mut(allocation, "devices") {
+            for result in items_mut(devices, "results") {
                 for field in [
                     "tolerations",
                     "bindingConditions",
@@ -45,7 +45,7 @@ pub fn drop_disabled(status: &mut Fields) {
             }
         }
     }
-    for device in each(status, "devices") {
+    for device in items_mut(status, "devices") {
         device.remove("shareID");
     }
 }
@@ -60,11 +60,11 @@ pub fn validate(
     requests: &RequestNames<'_>,
 ) {
     let reserved_path = STATUS.child("reservedFor");
-    let reserved = status.reserved_for.given();
+    let reserved = status.reserved_for.or_empty();
     validate_consumers(errors, &reserved_path, reserved);
     validate_devices(errors, raw, status);
     let is_new =
-        |consumer: &ResourceClaimConsumerReference| !old.reserved_for.given().contains(consumer);
+        |consumer: &ResourceClaimConsumerReference| !old.reserved_for.or_empty().contains(consumer);
     if !reserved.is_empty() && status.allocation.is_none() {
         let detail = "may not be specified when `allocated` is not set";
         errors.forbidden(reserved_path, detail);
@@ -114,18 +114,18 @@ fn validate_allocation(
     let devices = allocation.devices.clone().unwrap_or_default();
     let devices_path = path.child("devices");
     let list_path = devices_path.child("results");
-    let results = devices.results.given();
+    let results = devices.results.or_empty();
     if check_len(errors, list_path, results.len(), MAX_RESULTS) {
         for (path, result) in list_path.items(results) {
             requests.validate(errors, path.child("request"), &result.request);
-            csi_driver(errors, path.child("driver"), &result.driver);
+            validate_csi_driver_name(errors, path.child("driver"), &result.driver);
             validate_pool_name(errors, path.child("pool"), &result.pool);
             let device = result.device.as_str();
             errors.check(path.child("device"), device, names::dns1123_label);
         }
     }
     let list_path = devices_path.child("config");
-    let configs = devices.config.given();
+    let configs = devices.config.or_empty();
     if check_len(errors, list_path, configs.len(), 2 * MAX_CONFIGS) {
         for (i, item) in configs.iter().enumerate() {
             validate_allocated_config(errors, &list_path.index(i), item, requests);
@@ -144,7 +144,7 @@ fn validate_allocated_config(
 ) {
     let sources = &["FromClaim", "FromClass"];
     errors.one_of(path.child("source"), &value.source, sources);
-    requests.validate_all(errors, &path.child("requests"), value.requests.given());
+    requests.validate_all(errors, &path.child("requests"), value.requests.or_empty());
     config::validate(errors, path, value.opaque.as_ref(), false);
 }
 
@@ -153,7 +153,7 @@ fn validate_devices(errors: &mut Errors, raw: &Value, status: &ResourceClaimStat
         .allocation
         .as_ref()
         .and_then(|item| item.devices.as_ref())
-        .map_or(&[][..], |devices| devices.results.given());
+        .map_or(&[][..], |devices| devices.results.or_empty());
     let allocated: BTreeSet<[&str; 3]> = results
         .iter()
         .map(|item| [item.driver.as_str(), &item.pool, &item.device])
@@ -161,7 +161,7 @@ fn validate_devices(errors: &mut Errors, raw: &Value, status: &ResourceClaimStat
     let list_path = STATUS.child("devices");
     let mut seen = BTreeSet::new();
     let raw = list(raw, "/devices").iter();
-    for (i, (device, raw)) in status.devices.given().iter().zip(raw).enumerate() {
+    for (i, (device, raw)) in status.devices.or_empty().iter().zip(raw).enumerate() {
         let path = list_path.index(i);
         let id = [device.driver.as_str(), &device.pool, &device.device];
         // Upstream prints its internal Go struct here.
@@ -183,7 +183,7 @@ fn validate_device_status(
     device: &AllocatedDeviceStatus,
     raw: &Value,
 ) {
-    csi_driver(errors, path.child("driver"), &device.driver);
+    validate_csi_driver_name(errors, path.child("driver"), &device.driver);
     validate_pool_name(errors, path.child("pool"), &device.pool);
     let name = device.device.as_str();
     errors.check(path.child("device"), name, names::dns1123_label);
@@ -211,17 +211,17 @@ fn validate_network_data(errors: &mut Errors, path: &Path<'_>, data: &NetworkDev
             MAX_HARDWARE_ADDRESS_BYTES,
         ),
     ] {
-        if value.given().len() > max {
+        if value.or_empty().len() > max {
             errors.too_long(path.child(field), max);
         }
     }
     let list_path = path.child("ips");
-    let ips = data.ips.given();
+    let ips = data.ips.or_empty();
     if !check_len(errors, list_path, ips.len(), MAX_IPS) {
         return;
     }
     for (i, ip) in ips.iter().enumerate() {
-        errors.check(list_path.index(i), ip, interface_messages);
+        errors.check(list_path.index(i), ip, validate_interface_address);
         if ips[..i].contains(ip) {
             errors.duplicate(list_path.index(i), ip.as_str());
         }

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_cel::{ChildBounds, SizeBounds, escaped};
+use kontiki_cel::{ChildBounds, SizeBounds, escape_property};
 
 use crate::custom::structural::{META_FIELDS, Structural};
 
@@ -21,14 +21,12 @@ pub(super) fn size_bounds(schema: &Structural, is_resource: bool) -> SizeBounds 
 }
 
 /// The maximum number of values of this schema that fit into one request (upstream's `MaxCardinality`).
-#[deprecated = "most_in_a_request=>max_cardinality later 85260191"]
-pub fn most_in_a_request(schema: &Structural, is_resource: bool) -> u64 {
+pub fn max_cardinality(schema: &Structural, is_resource: bool) -> u64 {
     REQUEST_BYTES / (measure(schema, is_resource).min_bytes + 1)
 }
 
 /// `maxItems` of a list or `maxProperties` of a map, if it is set; 1 for other types.
-#[deprecated = "bound_of=>max_elements later 85260190"]
-pub fn bound_of(schema: &Structural) -> Option<u64> {
+pub fn max_elements(schema: &Structural) -> Option<u64> {
     let values = schema.validation.as_ref();
     match &*schema.kind {
         "array" => values.and_then(|values| values.max_items),
@@ -46,7 +44,7 @@ struct Measurement {
 fn leaf(max: u64, min_bytes: u64) -> Measurement {
     let extent = SizeBounds {
         max,
-        below: ChildBounds::Nothing,
+        children: ChildBounds::Nothing,
     };
     Measurement { extent, min_bytes }
 }
@@ -61,8 +59,8 @@ fn measure(schema: &Structural, is_resource: bool) -> Measurement {
                 .items
                 .as_deref()
                 .map_or(leaf(0, 1), |items| measure(items, items.is_embedded));
-            let max =
-                bound_of(schema).unwrap_or((REQUEST_BYTES - EMPTY_BYTES) / (item.min_bytes + 1));
+            let max = max_elements(schema)
+                .unwrap_or((REQUEST_BYTES - EMPTY_BYTES) / (item.min_bytes + 1));
             container(max, ChildBounds::Items(Box::new(item.extent)))
         }
         "object" => match schema.additional_schema() {
@@ -70,7 +68,7 @@ fn measure(schema: &Structural, is_resource: bool) -> Measurement {
                 let value = measure(child, child.is_embedded);
                 // Upstream's minimum for the quoted key, the colon and the comma.
                 let entry = value.min_bytes + 6;
-                let max = bound_of(schema).unwrap_or((REQUEST_BYTES - EMPTY_BYTES) / entry);
+                let max = max_elements(schema).unwrap_or((REQUEST_BYTES - EMPTY_BYTES) / entry);
                 container(max, ChildBounds::Values(Box::new(value.extent)))
             }
             _ => object(schema, is_resource),
@@ -84,7 +82,10 @@ fn measure(schema: &Structural, is_resource: bool) -> Measurement {
 
 fn container(max: u64, below: ChildBounds) -> Measurement {
     Measurement {
-        extent: SizeBounds { max, below },
+        extent: SizeBounds {
+            max,
+            children: below,
+        },
         min_bytes: EMPTY_BYTES,
     }
 }
@@ -106,7 +107,7 @@ fn object(schema: &Structural, is_resource: bool) -> Measurement {
         if required.contains(name) && child.default.is_none() {
             min_bytes += name.len() as u64 + field.min_bytes + 4;
         }
-        fields.extend(escaped(name).map(|name| (name, field.extent)));
+        fields.extend(escape_property(name).map(|name| (name, field.extent)));
     }
     if is_resource {
         let any = || leaf(REQUEST_BYTES - EMPTY_BYTES, EMPTY_BYTES).extent;
@@ -152,7 +153,7 @@ mod tests {
     use super::*;
 
     fn max(schema: serde_json::Value) -> u64 {
-        size_bounds(&Structural::of(&schema), false).max
+        size_bounds(&Structural::from_json(&schema), false).max
     }
 
     #[test]

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::*;
 
 fn errors(rule: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
-    let schema = Structural::of(&json!({"type": "object", "properties": {"spec": {
+    let schema = Structural::from_json(&json!({"type": "object", "properties": {"spec": {
         "type": "object",
         "x-kubernetes-validations": [rule],
         "properties": {
@@ -13,7 +13,7 @@ fn errors(rule: &Value, new: &Value, old: Option<&Value>) -> Vec<String> {
         },
     }}}));
     assert_eq!(
-        check(
+        validate_rules(
             schema.field("spec").unwrap(),
             false,
             "spec",
@@ -84,7 +84,7 @@ fn unchanged_values_are_ratcheted() {
 #[test]
 fn invalid_rules_are_reported_for_the_crd() {
     let schema = |rule: Value| {
-        Structural::of(
+        Structural::from_json(
             &json!({"type": "object", "x-kubernetes-validations": [rule],
             "properties": {"a": {"type": "integer"}}}),
         )
@@ -115,7 +115,7 @@ fn invalid_rules_are_reported_for_the_crd() {
             "s.x-kubernetes-validations[0].messageExpression: Invalid value: ",
         ),
     ] {
-        let errors = check(&schema(rule.clone()), false, "s", &mut Vec::new());
+        let errors = validate_rules(&schema(rule.clone()), false, "s", &mut Vec::new());
         assert_eq!(errors.len(), 1, "{rule} {errors:?}");
         assert!(errors[0].to_string().starts_with(start), "{}", errors[0]);
     }

@@ -16,7 +16,7 @@ pub(super) fn type_of(schema: &Structural, is_resource: bool) -> Type {
                 .items
                 .as_deref()
                 .map_or(Type::Dyn, |items| type_of(items, items.is_embedded));
-            Type::list_of(item, semantics(schema))
+            Type::list_with_semantics(item, semantics(schema))
         }
         "object" => match &schema.additional {
             Some(Additional::Schema(child)) if schema.properties.is_empty() => {

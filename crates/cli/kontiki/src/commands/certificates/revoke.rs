@@ -2,8 +2,8 @@
 
 use anyhow::{Context as _, Result, bail};
 use kontiki_apimachinery::names;
-use kontiki_apiserver::relay::GATEWAY_PREFIX;
-use kontiki_apiserver::revocation::NODE_PREFIX;
+use kontiki_apiserver::authn::revocation::NODE_PREFIX;
+use kontiki_apiserver::watch::relay::GATEWAY_PREFIX;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_io::output;
@@ -136,7 +136,7 @@ async fn own_name(kubeconfig: &KubeconfigArgs) -> Result<Option<String>> {
         return Ok(None);
     };
     let der = kontiki_pki::first_der(&pair.cert_pem)?;
-    Ok(Some(Subject::of_client(&der)?.name))
+    Ok(Some(Subject::from_client_cert(&der)?.name))
 }
 
 async fn service(

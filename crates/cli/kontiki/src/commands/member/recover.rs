@@ -12,8 +12,8 @@ use anyhow::{Context, Result, bail};
 use kontiki_client::api::ApiClient;
 use kontiki_client::kubeconfig;
 use kontiki_config::{STORE, ServerConfig};
-use kontiki_consensus::Sealing;
-use kontiki_consensus::offline::{self, Account, OnDamage};
+use kontiki_consensus::EncryptionConfig;
+use kontiki_consensus::offline::{self, DiskSummary, OnDamage};
 use kontiki_io::output;
 use kontiki_replication::Member;
 use kontiki_server::{IDENTITY, Identity, encryption_config, next_cluster_id};
@@ -71,7 +71,7 @@ pub async fn run(args: Args) -> Result<()> {
     } else {
         OnDamage::Fail
     };
-    let summary = offline::account_with(&dir.join(STORE), &encryption, on_damage)
+    let summary = offline::inspect_with(&dir.join(STORE), &encryption, on_damage)
         .map_err(|error| unreadable(dir, error, on_damage))?;
     if args.json {
         output::json(&to_json(&summary));
@@ -111,8 +111,8 @@ fn unreadable(dir: &Path, error: offline::Error, on_damage: OnDamage) -> anyhow:
 
 fn replace(
     dir: &Path,
-    encryption: &Sealing,
-    summary: &Account,
+    encryption: &EncryptionConfig,
+    summary: &DiskSummary,
     on_damage: OnDamage,
 ) -> Result<String> {
     if is_replaced(dir, &summary.cluster_id)? {
@@ -169,7 +169,7 @@ fn write_identity(dir: &Path, cluster_id: &str, replica_id: u64) -> Result<Strin
 }
 
 /// Prevents a split brain, in which two clusters run the same workloads.
-async fn ensure_others_are_down(dir: &Path, summary: &Account) -> Result<()> {
+async fn ensure_others_are_down(dir: &Path, summary: &DiskSummary) -> Result<()> {
     let others = summary.members.iter();
     let others = others.filter(|member| member.id != summary.replica_id);
     for other in others {
@@ -209,8 +209,8 @@ fn last_write(store: &Path) -> Option<String> {
     Some(newest.to_rfc3339_opts(chrono::SecondsFormat::Secs, true))
 }
 
-fn print(summary: &Account, last_write: Option<String>) {
-    let Account { last, members, .. } = summary;
+fn print(summary: &DiskSummary, last_write: Option<String>) {
+    let DiskSummary { last, members, .. } = summary;
     let (id, index, committed) = (summary.replica_id, last.index, summary.committed_index);
     let (revision, n_objects) = (summary.revision, summary.n_objects);
     let last_write = last_write.as_deref().unwrap_or("unknown");
@@ -235,8 +235,8 @@ fn print(summary: &Account, last_write: Option<String>) {
 }
 
 /// Describes how the recovered state may differ from what clients were told.
-fn caveats(summary: &Account) -> Vec<String> {
-    let Account { last, .. } = summary;
+fn caveats(summary: &DiskSummary) -> Vec<String> {
+    let DiskSummary { last, .. } = summary;
     let voters = summary.members.iter().filter(|member| member.voter).count();
     let salvaged = summary.log_damage.as_ref().map(|damage| {
         let index = last.index;
@@ -267,7 +267,7 @@ fn caveats(summary: &Account) -> Vec<String> {
     caveats
 }
 
-fn to_json(summary: &Account) -> serde_json::Value {
+fn to_json(summary: &DiskSummary) -> serde_json::Value {
     let voters = summary.members.iter().filter(|member| member.voter);
     serde_json::json!({
         "clusterId": summary.cluster_id,

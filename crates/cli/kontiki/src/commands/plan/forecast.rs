@@ -12,7 +12,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS};
 use kontiki_client::objects::ObjectClient;
-use kontiki_policy::quota::{Change as QuotaChange, Owned, charge};
+use kontiki_policy::quota::{Change as QuotaChange, OwnedSubject, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
 use serde_json::{Value, json};
 
@@ -272,7 +272,7 @@ fn nodes_for(scheduler: &mut Scheduler, pod: &Value) -> Result<Vec<String>> {
     let pod = serde_json::from_value(pod.clone())?;
     let nodes = scheduler.report(Arc::new(pod)).nodes.into_iter();
     let is_eligible = |node: &NodeReport| {
-        let mut refusals = node.refusals.iter();
+        let mut refusals = node.filter_failures.iter();
         !refusals.any(|it| DAEMON_SET_FILTERS.contains(&it.plugin))
     };
     Ok(nodes.filter(is_eligible).map(|node| node.node).collect())
@@ -289,11 +289,11 @@ fn charge_quotas(
     let Some(quotas) = quotas.get_mut(namespace) else {
         return Ok(());
     };
-    let new = Owned::of(resource, new);
-    let old = old.map(|old| Owned::of(resource, old));
+    let new = OwnedSubject::decode(resource, new);
+    let old = old.map(|old| OwnedSubject::decode(resource, old));
     let change = QuotaChange {
         new: new.subject(),
-        old: old.as_ref().map(Owned::subject),
+        old: old.as_ref().map(OwnedSubject::subject),
     };
     let charges = charge(&quotas.iter().collect::<Vec<_>>(), &change, 0)?;
     for charge in charges {

@@ -7,7 +7,7 @@ use anyhow::Result;
 use kontiki_base::resources::{NODES, PODS};
 use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
-use kontiki_scheduler::{Object, RESOURCES, Scheduler};
+use kontiki_scheduler::{Object, Scheduler, WATCHED_RESOURCES};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -43,7 +43,7 @@ impl Object for ListedObject<'_> {
 /// cause a note on standard error.
 pub async fn scheduler(objects: &ObjectClient) -> Result<Scheduler> {
     let mut scheduler = Scheduler::default();
-    for resource in RESOURCES {
+    for resource in WATCHED_RESOURCES {
         let listed = list(objects, resource, |object| {
             observe(&mut scheduler, resource, object);
         });

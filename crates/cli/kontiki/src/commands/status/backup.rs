@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use kontiki_apimachinery::time::{human_since, rfc3339};
-use kontiki_client::config::Access;
+use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_io::output::single_line;
 use kontiki_proto::cluster::{GetBackupStatusRequest, GetBackupStatusResponse};
@@ -13,7 +13,7 @@ use tonic::Code;
 pub struct BackupStatus(Option<GetBackupStatusResponse>);
 
 impl BackupStatus {
-    pub async fn get(client_config: &Access) -> Result<Self> {
+    pub async fn get(client_config: &ClientConfig) -> Result<Self> {
         let mut backups = grpc::backups(client_config).await?;
         match backups.get_backup_status(GetBackupStatusRequest {}).await {
             Ok(response) => Ok(Self(

@@ -36,7 +36,7 @@ impl Policy {
         params: Option<&'a Value>,
     ) -> Decision {
         let variables = variables
-            .with("params", params.map_or(Cel::Null, Cel::json))
+            .with("params", params.map_or(Cel::Null, Cel::from_json))
             .with_lazy(admission::VARIABLES, &self.variables);
         let mut decision = Decision::default();
         match self.conditions.evaluate_all(&variables) {
@@ -49,7 +49,7 @@ impl Policy {
                 return decision;
             }
         }
-        let mut budget = Budget::units(kontiki_cel::TOTAL_UNITS);
+        let mut budget = Budget::new(kontiki_cel::TOTAL_UNITS);
         for (i, validation) in self.validations.iter().enumerate() {
             let violation = self.validate(validation, &variables, &mut budget);
             decision

@@ -1,7 +1,9 @@
 //! A ValidatingAdmissionPolicy, compiled once per revision.
 
 use kontiki_base::status::Reason;
-use kontiki_cel::admission::{condition, policy, policy_conditions, without_authorizer};
+use kontiki_cel::admission::{
+    compile_condition, policy_conditions_env, policy_env, without_authorizer,
+};
 use kontiki_cel::{CompileError, Environment, Program, Type};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -46,7 +48,7 @@ impl<'de> Deserialize<'de> for Policy {
             (text("apiVersion").to_owned(), text("kind").to_owned())
         });
         let has_params = param_kind.is_some();
-        let conditions = policy_conditions(has_params);
+        let conditions = policy_conditions_env(has_params);
         let mut compiled = Self {
             name: object["metadata"]["name"]
                 .as_str()
@@ -61,7 +63,7 @@ impl<'de> Deserialize<'de> for Policy {
             annotations: Vec::new(),
             compile_error: None,
         };
-        if let Err(error) = compiled.compile(spec, policy(has_params)) {
+        if let Err(error) = compiled.compile(spec, policy_env(has_params)) {
             compiled.compile_error = Some(format!("compilation error: {error}"));
         }
         Ok(compiled)
@@ -81,7 +83,7 @@ impl Policy {
         for variable in items(spec, "variables") {
             let name = text(variable, "name");
             let program = Program::compile(text(variable, "expression"), &environment)?;
-            environment.add_lazy(name, program.result().clone());
+            environment.add_lazy(name, program.result_type().clone());
             self.variables.push((name.to_owned(), program));
         }
         for validation in items(spec, "validations") {
@@ -92,7 +94,11 @@ impl Policy {
             let source = text(annotation, "valueExpression");
             self.annotations.push(Annotation {
                 key: text(annotation, "key").to_owned(),
-                program: Program::compile_to(source, &environment, &[Type::String, Type::Null])?,
+                program: Program::compile_expecting(
+                    source,
+                    &environment,
+                    &[Type::String, Type::Null],
+                )?,
             });
         }
         Ok(())
@@ -106,11 +112,15 @@ impl Validation {
         let for_messages = without_authorizer(environment);
         Ok(Self {
             expression: expression.trim().to_owned(),
-            program: condition(expression, environment)?,
+            program: compile_condition(expression, environment)?,
             message: text(validation, "message").trim().to_owned(),
             message_program: match message {
                 "" => None,
-                source => Some(Program::compile_to(source, &for_messages, &[Type::String])?),
+                source => Some(Program::compile_expecting(
+                    source,
+                    &for_messages,
+                    &[Type::String],
+                )?),
             },
             reason: match text(validation, "reason") {
                 "Unauthorized" => Reason::Unauthorized,

@@ -39,7 +39,7 @@ pub(super) fn check_ephemeral_containers(account: &Value, pod: &Value) -> Result
 
 impl<'a> AllowedSecrets<'a> {
     fn from_account(account: &'a Value) -> Option<Self> {
-        let meta = Meta::of(account);
+        let meta = Meta::new(account);
         let enforces = meta.annotation(ENFORCE).is_some_and(is_true);
         enforces.then(|| Self {
             account: meta.name(),

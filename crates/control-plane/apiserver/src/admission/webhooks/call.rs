@@ -57,7 +57,7 @@ impl Webhook {
             .post_json(&self.peer, body, timeout)
             .await;
         let reply = posted.map_err(|error| {
-            let url = self.peer.destination.shown(self.timeout);
+            let url = self.peer.destination.display_url(self.timeout);
             CallError::Call(format!("failed to call webhook: Post {url:?}: {error}"))
         })?;
         response::parse(self, &uid, &reply)

@@ -76,7 +76,10 @@ impl Webhook {
             reinvoke_if_needed: webhook["reinvocationPolicy"] == "IfNeeded",
             review_version: version.unwrap_or("admission.k8s.io/v1"),
             criteria: MatchCriteria::from_webhook(webhook),
-            conditions: Conditions::new(&webhook["matchConditions"], &admission::conditions()),
+            conditions: Conditions::new(
+                &webhook["matchConditions"],
+                &admission::webhook_conditions_env(),
+            ),
         }
     }
 

@@ -38,7 +38,7 @@ pub(super) fn apply(
         .map(std::borrow::Cow::into_owned)
         .unwrap_or_default();
     json::apply(&mut new, patch).map_err(|error| internal(error.message))?;
-    let patched = Size::of(&new).check("the object that a webhook patched");
+    let patched = Size::measure(&new).check("the object that a webhook patched");
     patched.map_err(internal)?;
     // The body of a subresource, such as a Binding, does not have the schema of `kind`.
     if stored["kind"] == kind.stored().kind() {

@@ -118,7 +118,7 @@ fn denial(hook: &str, status: &Value) -> Status {
     let retry_after = body["details"]["retryAfterSeconds"].as_u64();
     let details = Details {
         retry_after_seconds: u32::try_from(retry_after.unwrap_or_default()).unwrap_or_default(),
-        given: Some(Box::new(body)),
+        passthrough: Some(Box::new(body)),
         ..Details::default()
     };
     Status::new(reason_of(text("reason"), code), message).with_details(details)

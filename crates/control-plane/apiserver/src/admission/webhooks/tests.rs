@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::extensions::outbound::tests::{Extension, Reply};
 use crate::request::body::Body;
-use crate::request::{DeleteOptions, WriteOptions, Written};
+use crate::request::{DeleteOptions, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::testing::{admin, collection, create, object};
 
@@ -65,7 +65,7 @@ async fn try_create(
     server: &ApiServer,
     config_map: Value,
     dry_run: bool,
-) -> Result<Written, Status> {
+) -> Result<WriteResponse, Status> {
     let options = WriteOptions {
         dry_run,
         ..WriteOptions::default()

@@ -341,9 +341,9 @@ impl Expression {
             "user" => user_type(),
             _ => Type::map(Type::String, Type::Dyn),
         };
-        let environment = Environment::new().with(variable, variable_type);
+        let environment = Environment::new().with_variable(variable, variable_type);
         let program = if is_condition {
-            Program::compile_to(source, &environment, &[Type::Bool])
+            Program::compile_expecting(source, &environment, &[Type::Bool])
         } else {
             Program::compile(source, &environment)
         };
@@ -355,8 +355,8 @@ impl Expression {
     }
 
     fn evaluate(&self, input: &Value) -> Result<Value, Rejection> {
-        let variables = Variables::new().with(self.variable, kontiki_cel::Value::json(input));
-        let mut budget = Budget::units(kontiki_cel::PER_CALL_UNITS);
+        let variables = Variables::new().with(self.variable, kontiki_cel::Value::from_json(input));
+        let mut budget = Budget::new(kontiki_cel::PER_CALL_UNITS);
         let value = self.program.evaluate(&variables, &mut budget);
         let value = value.map_err(|error| self.rejection(&error.to_string()))?;
         value

@@ -175,7 +175,7 @@ async fn get_json(url: &Url, trust: &Trust) -> Result<Value, FetchError> {
         if !status.is_success() {
             return Err(FetchError::Response(url, status.to_string()));
         }
-        let body = outbound::whole(response.into_body(), DOCUMENT_BYTES).await;
+        let body = outbound::read_body(response.into_body(), DOCUMENT_BYTES).await;
         let body = body.map_err(failed)?;
         return serde_json::from_slice(&body)
             .map_err(|error| FetchError::Response(url, format!("invalid JSON: {error}")));

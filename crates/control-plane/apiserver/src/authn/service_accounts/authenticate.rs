@@ -123,7 +123,7 @@ impl BoundObjects {
             return false;
         }
         let value = object.value();
-        let end_ms = time::parse(Meta::of(&value).text("deletionTimestamp")).unwrap_or(0);
+        let end_ms = time::parse(Meta::new(&value).text("deletionTimestamp")).unwrap_or(0);
         i64::try_from(end_ms / 1000).is_ok_and(|end_s| end_s < self.now_s - LEEWAY_S)
     }
 }

@@ -53,7 +53,7 @@ impl ApiServer {
         if !is_secret || secret["type"] != SERVICE_ACCOUNT_TOKEN {
             return Ok(());
         }
-        let account = Meta::of(secret)
+        let account = Meta::new(secret)
             .annotation(SERVICE_ACCOUNT_NAME)
             .unwrap_or_default()
             .to_owned();
@@ -66,7 +66,7 @@ impl ApiServer {
             return Ok(());
         };
         let uid = found.header.uid.to_string();
-        if Meta::of(secret)
+        if Meta::new(secret)
             .annotation(SERVICE_ACCOUNT_UID)
             .is_some_and(|requested| requested != uid)
         {
@@ -75,7 +75,7 @@ impl ApiServer {
         let claims = Claims {
             iss: ISSUER.to_owned(),
             namespace: target.namespace.clone(),
-            secret: Meta::of(secret).name().to_owned(),
+            secret: Meta::new(secret).name().to_owned(),
             sub: username(&target.namespace, &account),
             account,
             account_uid: uid.clone(),
@@ -157,7 +157,7 @@ fn check_still_valid(snapshot: &Snapshot, claims: &Claims, token: &str) -> Optio
     let secret = snapshot.find(resources::SECRETS, namespace, secret)?;
     let value = secret.value();
     let is_held = STANDARD.decode(value["data"]["token"].as_str()?).ok()? == token.as_bytes()
-        || Meta::of(&value).annotation(PREVIOUS_TOKEN) == Some(token_hash(token).as_str());
+        || Meta::new(&value).annotation(PREVIOUS_TOKEN) == Some(token_hash(token).as_str());
     let account_object = snapshot.find(resources::SERVICE_ACCOUNTS, namespace, account)?;
     let is_valid = !secret.header.deleting
         && is_held

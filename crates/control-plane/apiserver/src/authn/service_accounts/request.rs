@@ -14,7 +14,7 @@ use super::username;
 use crate::authz::content::Operation;
 use crate::errors::conflict;
 use crate::request::body::Body;
-use crate::request::{Answer, Context, Target, WriteOptions, Written};
+use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 
 /// The default lifetime of a token.
@@ -58,7 +58,7 @@ impl ApiServer {
         target: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         let mut request = body.value;
         check_type(&request)?;
         let plain = Target {
@@ -87,8 +87,8 @@ impl ApiServer {
             "namespace": target.namespace,
             "creationTimestamp": self.now_rfc3339(),
         });
-        Ok(Written {
-            object: Answer::Rendered(json!({
+        Ok(WriteResponse {
+            object: ResponseObject::Rendered(json!({
                 "kind": "TokenRequest",
                 "apiVersion": "authentication.k8s.io/v1",
                 "metadata": metadata,

@@ -1,7 +1,7 @@
 //! Authorization for resources that this server does not know, based on the URL alone.
 
 use kontiki_base::status::Status;
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 
 use crate::authz::Attributes;
 use crate::request::Context;
@@ -29,7 +29,7 @@ impl ApiServer {
         let attributes = Attributes {
             user: &context.user,
             namespace: &info.namespace,
-            ask: Ask {
+            ask: RequestAttributes {
                 verb: info.verb,
                 group: &info.group,
                 resource: &info.resource,

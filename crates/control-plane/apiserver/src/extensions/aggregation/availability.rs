@@ -10,14 +10,14 @@ use http::Request;
 use http::header::{ACCEPT, HeaderValue};
 use http_body_util::{BodyExt as _, Full};
 use kontiki_base::limits;
-use kontiki_kinds::extensions::api_service::{KIND, available};
+use kontiki_kinds::extensions::api_service::{KIND, available_condition};
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::Interest;
 use serde_json::{Value, json};
 use tokio::sync::Notify;
 
 use super::Delegation;
-use crate::extensions::outbound::{Body, Error, whole};
+use crate::extensions::outbound::{Body, Error, read_body};
 use crate::request::{Context, Target, User, WriteOptions};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
@@ -40,8 +40,7 @@ struct Availability {
 
 impl ApiServer {
     /// Checks all aggregated API servers periodically, until aborted. `is_writer` says whether this replica updates the conditions.
-    #[deprecated = "watch_extensions=>monitor_extensions later 428910051"]
-    pub async fn watch_extensions(self, is_writer: impl Fn() -> bool + Send + Sync) {
+    pub async fn monitor_extensions(self, is_writer: impl Fn() -> bool + Send + Sync) {
         let changed = Arc::new(Notify::new());
         let waker = Arc::clone(&changed);
         let services = Interest::resource(Arc::clone(KIND.resource()));
@@ -49,7 +48,7 @@ impl ApiServer {
         let _subscription = self.store().subscribe(&services, wake);
         loop {
             let existing = self.registered();
-            self.look_at_extensions(is_writer()).await;
+            self.check_extensions(is_writer()).await;
             // A user who has just created an APIService is waiting for it. Changes of the conditions that are written here also
             // arrive, and are ignored.
             let changed_services = async {
@@ -72,8 +71,7 @@ impl ApiServer {
     }
 
     /// Checks each aggregated API server once.
-    #[deprecated = "look_at_extensions=>check_extensions later 428910050"]
-    pub async fn look_at_extensions(&self, is_writer: bool) {
+    pub async fn check_extensions(&self, is_writer: bool) {
         let delegations = self.delegations();
         self.prune_caches(&delegations);
         let checks = delegations.iter().map(|delegation| async move {
@@ -153,7 +151,7 @@ impl ApiServer {
         if !response.status().is_success() {
             return Err(Error::Code(response.status().as_u16()));
         }
-        whole(response.into_body(), limits::EXTENSION_DISCOVERY_BYTES).await
+        read_body(response.into_body(), limits::EXTENSION_DISCOVERY_BYTES).await
     }
 
     async fn update_condition(
@@ -191,7 +189,7 @@ fn with_condition(old: &Value, availability: &Availability, now: &str) -> Value 
     } else {
         "False"
     };
-    let before = available(old);
+    let before = available_condition(old);
     if before.is_some_and(|delegation| {
         delegation["status"] == status
             && delegation["reason"] == availability.reason

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kontiki_kinds::extensions::api_service::RESOURCE;
 use serde_json::Value;
 
-use super::{Aggregation, DecodedApiService, Delegation, Description, delegations};
+use super::{Aggregation, DecodedApiService, Delegation, OpenApiDocument, delegations};
 use crate::extensions::outbound::Peer;
 use crate::server::ApiServer;
 
@@ -37,8 +37,7 @@ impl ApiServer {
     }
 
     /// The OpenAPI documents of all delegated versions, as they were last fetched.
-    #[deprecated = "descriptions=>openapi_documents later 428910055"]
-    pub fn descriptions(&self) -> Vec<Arc<Description>> {
+    pub fn openapi_documents(&self) -> Vec<Arc<OpenApiDocument>> {
         let local_kinds = self.kinds();
         let described = self.0.aggregation.openapi.read();
         let others = described.values();
@@ -49,8 +48,7 @@ impl ApiServer {
     }
 
     /// The resources of a delegated version, as they were last fetched.
-    #[deprecated = "discovered=>resource_list later 428910056"]
-    pub fn discovered(&self, delegation: &Delegation) -> Option<Arc<Value>> {
+    pub fn resource_list(&self, delegation: &Delegation) -> Option<Arc<Value>> {
         self.0
             .aggregation
             .resource_lists

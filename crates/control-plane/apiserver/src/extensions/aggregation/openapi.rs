@@ -8,7 +8,7 @@ use kontiki_base::limits;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use super::{Delegation, Description};
+use super::{Delegation, OpenApiDocument};
 use crate::extensions::outbound::Error;
 use crate::server::ApiServer;
 
@@ -59,7 +59,7 @@ impl ApiServer {
             return;
         }
         let hash = hex::encode_upper(Sha256::digest(&json));
-        let description = Description {
+        let description = OpenApiDocument {
             group: delegation.group.clone(),
             version: delegation.version.clone(),
             json,

@@ -56,7 +56,7 @@ async fn available_condition_reflects_discovery_check() {
             .is_available
     );
     let registered = server.registered();
-    server.look_at_extensions(true).await;
+    server.check_extensions(true).await;
     assert_eq!(
         server.registered(),
         registered,
@@ -88,11 +88,11 @@ async fn available_condition_reflects_discovery_check() {
         .expect("delegated");
     assert!(good.is_available);
     let list = server
-        .discovered(&good)
+        .resource_list(&good)
         .expect("the resource list is cached");
     assert_eq!(list["resources"][0]["name"], "widgets");
     let revision = server.store().revision();
-    server.look_at_extensions(true).await;
+    server.check_extensions(true).await;
     assert_eq!(
         server.store().revision(),
         revision,
@@ -121,11 +121,11 @@ async fn unchanged_openapi_document_is_fetched_once() {
     .await;
     let server = extension.server().await;
     register(&server, &extension, "good.example.com", "hook").await;
-    assert!(server.descriptions().is_empty());
+    assert!(server.openapi_documents().is_empty());
     for _ in 0..2 {
-        server.look_at_extensions(false).await;
+        server.check_extensions(false).await;
     }
-    let described = server.descriptions();
+    let described = server.openapi_documents();
     let [one] = described.as_slice() else {
         panic!("{described:?}");
     };
@@ -144,8 +144,8 @@ async fn falls_back_to_openapi_v2() {
     .await;
     let server = extension.server().await;
     register(&server, &extension, "good.example.com", "hook").await;
-    server.look_at_extensions(false).await;
-    let described = server.descriptions();
+    server.check_extensions(false).await;
+    let described = server.openapi_documents();
     let one: Value = serde_json::from_slice(&described[0].json).unwrap_or_default();
     assert_eq!(one["components"]["schemas"], json!({"T": {}}));
 }

@@ -7,7 +7,7 @@
 
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_scheme::managed_fields::{Convert, Writer};
+use kontiki_scheme::managed_fields::{Converter, FieldManager};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -25,7 +25,7 @@ struct State {
     missing: Option<(Value, Kind)>,
 }
 
-impl Convert for Conversions {
+impl Converter for Conversions {
     fn convert(&self, object: &Value, to: &Kind) -> Value {
         let mut state = self.0.lock();
         let is_match = |(from, converted_object): &&(Value, Value)| {
@@ -43,10 +43,10 @@ impl Convert for Conversions {
 
 impl Conversions {
     /// Gives a writer access to the conversions, if its kind has a webhook.
-    pub(crate) fn attach_to<'a>(&'a self, writer: Writer<'a>) -> Writer<'a> {
+    pub(crate) fn attach_to<'a>(&'a self, writer: FieldManager<'a>) -> FieldManager<'a> {
         let definition = writer.kind().definition();
         match definition.and_then(|crd| crd.webhook.as_ref()) {
-            Some(_) => writer.with(self),
+            Some(_) => writer.with_converter(self),
             None => writer,
         }
     }
@@ -80,7 +80,7 @@ impl ApiServer {
     /// Updates the managed fields of `new` for a change of `live`. Both are in the writer's version.
     pub(crate) async fn update_managed_fields(
         &self,
-        writer: Writer<'_>,
+        writer: FieldManager<'_>,
         live: &Value,
         new: &mut Value,
     ) -> Result<(), Status> {

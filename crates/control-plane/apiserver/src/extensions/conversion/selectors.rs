@@ -113,7 +113,7 @@ impl ApiServer {
             }
             let mut feed = server.feed(&kind, Start::After(cursor)).await?;
             let mut last_bookmark = Instant::now();
-            while let Some(chunk) = feed.pieces.next().await {
+            while let Some(chunk) = feed.chunks.next().await {
                 let chunk = chunk?;
                 for event in chunk.events.iter().filter_map(|event| reader.translate(event)) {
                     METRICS.watch_events_total.inc();

@@ -160,8 +160,7 @@ impl Destination {
     }
 
     /// The URL for error messages.
-    #[deprecated = "shown=>display_url later 428910060"]
-    pub fn shown(&self, timeout: Duration) -> String {
+    pub fn display_url(&self, timeout: Duration) -> String {
         format!(
             "https://{}{}",
             self.authority(),

@@ -108,7 +108,7 @@ pub(crate) fn endpoints(
         let Ok(slice) = object.typed::<Value>() else {
             continue;
         };
-        let mut labels = Meta::of(&slice).labels();
+        let mut labels = Meta::new(&slice).labels();
         if !labels.any(|label| label == (SERVICE_LABEL, service)) {
             continue;
         }

@@ -23,7 +23,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::*;
 use crate::server::{ApiServer, Options};
-use crate::testing::{self, Memory, create};
+use crate::testing::{self, MemoryStore, create};
 
 /// The response of the test server. `Bytes` is a body of that size.
 pub(crate) enum Reply {
@@ -167,7 +167,7 @@ async fn server_with(outbound: OutboundOptions) -> ApiServer {
         outbound,
         ..Options::default()
     };
-    let server = testing::server_with_options(Memory::default(), options).await;
+    let server = testing::server_with_options(MemoryStore::default(), options).await;
     let service = json!({
         "metadata": {"name": "hook"},
         "spec": {"ports": [{"name": "https", "port": 8443, "targetPort": 9443}]},

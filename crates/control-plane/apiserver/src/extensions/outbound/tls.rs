@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kontiki_base::tls::AnyCertificate;
+use kontiki_base::tls::AcceptAnyCertificate;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
@@ -42,7 +42,7 @@ pub(super) fn config(peer: &Peer) -> Result<ClientConfig, Error> {
     let provider = Arc::new(ring::default_provider());
     let failed = |error: String| Error::Unreachable(format!("tls: {error}"));
     let verifier: Arc<dyn ServerCertVerifier> = match &peer.trust {
-        Trust::Insecure => Arc::new(AnyCertificate(Arc::clone(&provider))),
+        Trust::Insecure => Arc::new(AcceptAnyCertificate(Arc::clone(&provider))),
         Trust::Bundle(pem) => verifier(pem, &provider).map_err(failed)?,
         Trust::System => {
             let pem = std::fs::read(SYSTEM_BUNDLE)

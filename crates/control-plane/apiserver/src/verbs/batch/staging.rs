@@ -12,7 +12,7 @@ use kontiki_state::{Object, Op, OpResult, Proposal, Revision, Store};
 use parking_lot::Mutex;
 
 use super::{Operation, Outcome};
-use crate::request::{Answer, Context, Written};
+use crate::request::{Context, ResponseObject, WriteResponse};
 use crate::server::ApiServer;
 
 /// A placeholder for the revision of an uncommitted write. No store ever reaches it.
@@ -22,7 +22,7 @@ const PENDING: Revision = Revision::MAX;
 pub(super) struct Staged {
     /// The store operations, starting with the one on the object itself. Empty if nothing changes.
     pub(super) ops: Vec<Op>,
-    written: Written,
+    written: WriteResponse,
     lane: Option<Lane>,
 }
 
@@ -162,9 +162,9 @@ pub(super) fn finish(
 }
 
 /// Replaces the placeholder revision of a response.
-fn with_revision(answer: Answer, revision: Revision) -> Answer {
+fn with_revision(answer: ResponseObject, revision: Revision) -> ResponseObject {
     match answer {
-        Answer::Object(object) if object.revision == PENDING => {
+        ResponseObject::Object(object) if object.revision == PENDING => {
             let created = object.created;
             let created = if created == PENDING {
                 revision
@@ -172,7 +172,7 @@ fn with_revision(answer: Answer, revision: Revision) -> Answer {
                 created
             };
             let (key, header) = (object.key.clone(), object.header.clone());
-            Answer::Object(Arc::new(Object::new(
+            ResponseObject::Object(Arc::new(Object::new(
                 key,
                 revision,
                 created,
@@ -180,29 +180,29 @@ fn with_revision(answer: Answer, revision: Revision) -> Answer {
                 object.bytes(),
             )))
         }
-        Answer::Rendered(mut tree) => {
+        ResponseObject::Rendered(mut tree) => {
             let pending = PENDING.to_string();
             if tree["metadata"]["resourceVersion"] == *pending {
                 tree["metadata"]["resourceVersion"] = revision.to_string().into();
             }
-            Answer::Rendered(tree)
+            ResponseObject::Rendered(tree)
         }
         answer => answer,
     }
 }
 
 /// The response of a dry run: a new object has no revision, and a changed one keeps its current revision.
-fn dry_run_response(answer: Answer, op: Option<&Op>) -> Answer {
+fn dry_run_response(answer: ResponseObject, op: Option<&Op>) -> ResponseObject {
     let current_revision = match op {
         Some(Op::Update { pre, .. } | Op::Delete { pre, .. }) => pre.revision,
         _ => None,
     };
     match (answer, current_revision) {
         (answer, Some(revision)) => with_revision(answer, revision),
-        (Answer::Object(object), None) if object.revision == PENDING => {
+        (ResponseObject::Object(object), None) if object.revision == PENDING => {
             let mut tree = object.value();
             metadata_mut(&mut tree).remove("resourceVersion");
-            Answer::Rendered(tree)
+            ResponseObject::Rendered(tree)
         }
         (answer, None) => answer,
     }

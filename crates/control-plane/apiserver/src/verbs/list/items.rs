@@ -30,8 +30,7 @@ pub(crate) struct Remainder {
 
 /// Reads the objects of a page one after another.
 #[derive(Debug)]
-#[deprecated = "Walk=>LazyItems later 428910026"]
-pub struct Walk {
+pub struct LazyItems {
     batch: vec::IntoIter<Arc<Object>>,
     rest: Option<Arc<Remainder>>,
     last: Option<Arc<Object>>,
@@ -46,13 +45,12 @@ impl Items {
     }
 
     /// Iterates over the objects, reading them on demand.
-    #[deprecated = "walk=>iter_lazy later 428910027"]
-    pub fn walk(&self) -> Walk {
+    pub fn iter_lazy(&self) -> LazyItems {
         let (batch, rest) = match (self.loaded.get(), &self.rest) {
             (None, Some(rest)) => (Vec::new(), Some(Arc::clone(rest))),
             (loaded, _) => (loaded.cloned().unwrap_or_default(), None),
         };
-        Walk {
+        LazyItems {
             batch: batch.into_iter(),
             rest,
             last: None,
@@ -71,10 +69,10 @@ impl From<Vec<Arc<Object>>> for Items {
 
 impl IntoIterator for Items {
     type Item = Arc<Object>;
-    type IntoIter = Walk;
+    type IntoIter = LazyItems;
 
-    fn into_iter(self) -> Walk {
-        self.walk()
+    fn into_iter(self) -> LazyItems {
+        self.iter_lazy()
     }
 }
 
@@ -82,7 +80,7 @@ impl Deref for Items {
     type Target = [Arc<Object>];
 
     fn deref(&self) -> &[Arc<Object>] {
-        self.loaded.get_or_init(|| self.walk().collect())
+        self.loaded.get_or_init(|| self.iter_lazy().collect())
     }
 }
 
@@ -99,7 +97,7 @@ impl Remainder {
     }
 }
 
-impl Iterator for Walk {
+impl Iterator for LazyItems {
     type Item = Arc<Object>;
 
     fn next(&mut self) -> Option<Arc<Object>> {

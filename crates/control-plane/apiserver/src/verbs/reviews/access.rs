@@ -3,7 +3,7 @@
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 use serde_json::{Value, json};
 
 use crate::authz::{Attributes, Decision};
@@ -88,10 +88,10 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
     }
     let (resource, path) = (&spec[RESOURCE], &spec[PATH]);
     if path.is_object() {
-        let ask = Ask {
+        let ask = RequestAttributes {
             verb: text(path, "verb"),
             path: Some(text(path, "path")),
-            ..Ask::default()
+            ..RequestAttributes::default()
         };
         return Attributes {
             user,
@@ -112,7 +112,7 @@ fn attributes<'a>(user: &'a User, spec: &'a Value) -> Attributes<'a> {
     Attributes {
         user,
         namespace: text(resource, "namespace"),
-        ask: Ask {
+        ask: RequestAttributes {
             verb: text(resource, "verb"),
             group: text(resource, "group"),
             resource: text(resource, "resource"),
@@ -180,5 +180,10 @@ fn reject_invalid(target: &Target, object: &Value, errors: &[FieldError]) -> Res
         return Ok(());
     }
     let (group, kind) = (target.kind.group(), target.kind.kind());
-    Err(invalid_status(group, kind, Meta::of(object).name(), errors))
+    Err(invalid_status(
+        group,
+        kind,
+        Meta::new(object).name(),
+        errors,
+    ))
 }

@@ -12,7 +12,7 @@ use kontiki_base::resources;
 use kontiki_base::status::{Cause, Details, Reason, Status};
 use kontiki_kinds::cluster::pod_disruption_budget::{KIND, update_condition};
 use kontiki_scheme::kind::Subresource;
-use kontiki_scheme::managed_fields::Writer;
+use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::{Object, Op};
 use serde_json::{Value, json};
 
@@ -20,7 +20,7 @@ use super::{check_name, created_success, expect_kind};
 use crate::authz::content::Operation;
 use crate::authz::forbidden_target;
 use crate::request::body::Body;
-use crate::request::{Context, DeleteOptions, Target, WriteOptions, Written};
+use crate::request::{Context, DeleteOptions, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 
 /// Maximum number of evictions that the budget's controller has not confirmed yet.
@@ -37,7 +37,7 @@ impl ApiServer {
         target: &Target,
         body: Body,
         options: &WriteOptions,
-    ) -> Result<Written, Status> {
+    ) -> Result<WriteResponse, Status> {
         expect_kind(&body.value, "Eviction", &["policy/v1", "policy/v1beta1"])?;
         check_name(target, &body.value, "Eviction")?;
         let pod = Target {
@@ -88,14 +88,14 @@ impl ApiServer {
         if !is_ready(pod) && allows_unhealthy_eviction(&budget) {
             return Ok(Vec::new());
         }
-        take_disruption(&mut budget, Meta::of(pod).name(), now)?;
+        take_disruption(&mut budget, Meta::new(pod).name(), now)?;
         if dry_run {
             return Ok(Vec::new());
         }
         let kind = &KIND;
         let old = stored.value();
-        Writer::new(kind, "kube-apiserver", now)
-            .to(Some(Subresource::Status))
+        FieldManager::new(kind, "kube-apiserver", now)
+            .with_subresource(Some(Subresource::Status))
             .update(Some(&old), &mut budget);
         let validated =
             self.registry()
@@ -105,7 +105,7 @@ impl ApiServer {
 
     /// The budgets that select a pod. A pod without labels has none.
     fn budgets_of(&self, pod: &Value) -> Vec<Arc<Object>> {
-        let meta = Meta::of(pod);
+        let meta = Meta::new(pod);
         let labels: Vec<(&str, &str)> = meta.labels().collect();
         if labels.is_empty() {
             return Vec::new();
@@ -130,7 +130,7 @@ impl ApiServer {
 /// Evicting a pod that is finished, pending or terminating is not a disruption.
 fn ignores_budgets(pod: &Value) -> bool {
     let phase = pod.phase();
-    phase.is_terminal() || phase == PodPhase::Pending || Meta::of(pod).is_deleting()
+    phase.is_terminal() || phase == PodPhase::Pending || Meta::new(pod).is_deleting()
 }
 
 fn is_ready(pod: &Value) -> bool {
@@ -149,10 +149,10 @@ fn allows_unhealthy_eviction(budget: &Value) -> bool {
 
 /// Deducts one disruption from the budget and records the pod, or fails with upstream's error.
 fn take_disruption(budget: &mut Value, pod: &str, now: &str) -> Result<(), Status> {
-    let name = Meta::of(budget).name().to_owned();
+    let name = Meta::new(budget).name().to_owned();
     let number = |field: &str| budget["status"][field].as_i64().unwrap_or_default();
     let allowed = number("disruptionsAllowed");
-    if number("observedGeneration") < Meta::of(budget).generation() {
+    if number("observedGeneration") < Meta::new(budget).generation() {
         let message =
             format!("The disruption budget {name} is still being processed by the server.");
         return Err(budget_exhausted(&message).with_retry_after(RETRY_AFTER_S));

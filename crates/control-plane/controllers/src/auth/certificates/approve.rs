@@ -1,7 +1,7 @@
 //! Approves the requests of nodes for their own certificates (upstream `pkg/controller/certificates/approver`).
 
 use kontiki_kinds::auth::certificate_signing_request::pem;
-use kontiki_policy::rbac::Ask;
+use kontiki_policy::rbac::RequestAttributes;
 use kontiki_scheme::kind::Subresource;
 
 use super::{
@@ -35,12 +35,12 @@ pub(super) fn approve(view: &View<'_>, request: &Request, plan: &mut Plan) -> Re
     );
     let own = Some(own).filter(|_| user == csr.common_name);
     for (subresource, message) in own.into_iter().chain([any]) {
-        let ask = Ask {
+        let ask = RequestAttributes {
             verb: "create",
             group: "certificates.k8s.io",
             resource: "certificatesigningrequests",
             subresource,
-            ..Ask::default()
+            ..RequestAttributes::default()
         };
         if authorization::is_allowed(view, user, groups, &ask)? {
             plan.edit_subresource(&request.object, Some(Subresource::Approval), |value| {

@@ -1,7 +1,7 @@
 //! Whether RBAC allows the requester of a certificate to have it approved automatically. Only cluster-wide bindings count.
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding, Subject};
-use kontiki_policy::rbac::{Ask, allows};
+use kontiki_policy::rbac::{RequestAttributes, allows};
 
 use crate::framework::prelude::*;
 
@@ -13,7 +13,7 @@ pub(super) fn is_allowed(
     view: &View<'_>,
     user: &str,
     groups: &[String],
-    ask: &Ask<'_>,
+    ask: &RequestAttributes<'_>,
 ) -> Result<bool, Error> {
     if groups.iter().any(|group| group == MASTERS) {
         return Ok(true);

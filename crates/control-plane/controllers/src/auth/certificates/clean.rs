@@ -23,7 +23,7 @@ pub(super) fn due_ms(request: &Request) -> Option<u64> {
         Some(_) => None,
     };
     // A short-lived certificate may expire before any of the other deadlines.
-    let end_s = certificate(request).and_then(pem::expiration_s);
+    let end_s = certificate(request).and_then(pem::not_after_unix_s);
     let end_ms = end_s.map(|end_s| u64::try_from(end_s).unwrap_or(0).saturating_mul(1000));
     [
         since("Approved", APPROVED_MS),

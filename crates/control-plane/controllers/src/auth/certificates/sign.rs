@@ -103,10 +103,10 @@ fn check_client(usages: &[String]) -> Result<(), String> {
 pub(super) fn check_node_client(csr: &pem::Request, usages: &[String]) -> Result<(), String> {
     check_organization(csr)?;
     for (n, what) in [
-        (csr.n_dns_names, "DNS"),
-        (csr.n_emails, "Email"),
-        (csr.n_ip_addresses, "IP"),
-        (csr.n_uris, "URI"),
+        (csr.dns_name_count, "DNS"),
+        (csr.email_count, "Email"),
+        (csr.ip_address_count, "IP"),
+        (csr.uri_count, "URI"),
     ] {
         if n > 0 {
             return Err(format!("{what} subjectAltNames are not allowed"));
@@ -119,10 +119,10 @@ pub(super) fn check_node_client(csr: &pem::Request, usages: &[String]) -> Result
 /// Upstream's `ValidateKubeletServingCSR`.
 fn check_serving(csr: &pem::Request, usages: &[String]) -> Result<(), String> {
     check_organization(csr)?;
-    if csr.n_dns_names + csr.n_ip_addresses == 0 {
+    if csr.dns_name_count + csr.ip_address_count == 0 {
         return Err("DNS or IP subjectAltName is required".to_owned());
     }
-    for (n, what) in [(csr.n_emails, "Email"), (csr.n_uris, "URI")] {
+    for (n, what) in [(csr.email_count, "Email"), (csr.uri_count, "URI")] {
         if n > 0 {
             return Err(format!("{what} subjectAltNames are not allowed"));
         }
@@ -196,7 +196,7 @@ mod tests {
         let serving = strings(&["server auth", "key encipherment", "digital signature"]);
         assert_eq!(check_node_client(&node(), &client), Ok(()));
         let mut named = node();
-        named.n_dns_names = 1;
+        named.dns_name_count = 1;
         assert_eq!(check_serving(&named, &serving), Ok(()));
         let mut other = node();
         other.organizations.push("dev".into());

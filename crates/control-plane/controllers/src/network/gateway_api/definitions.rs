@@ -4,7 +4,7 @@
 
 use kontiki_routes::gateway::{CLASSES, CONTROLLER};
 use kontiki_routes::{definitions, ingress};
-use kontiki_scheme::custom::DEFINITIONS;
+use kontiki_scheme::custom::CRD_RESOURCE;
 use serde_json::json;
 
 use crate::framework::prelude::*;
@@ -17,7 +17,7 @@ impl Controller for Definitions {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![DEFINITIONS => singleton_key, CLASSES => singleton_key]
+        watches![CRD_RESOURCE => singleton_key, CLASSES => singleton_key]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {
@@ -26,11 +26,11 @@ impl Controller for Definitions {
 
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        let missing = |name: &str| view.snapshot.find(DEFINITIONS, "", name).is_none();
+        let missing = |name: &str| view.snapshot.find(CRD_RESOURCE, "", name).is_none();
         if definitions::NAMES.iter().any(|name| missing(name)) {
             for definition in definitions::all() {
                 if missing(definition["metadata"]["name"].as_str().unwrap_or_default()) {
-                    plan.create_unowned(DEFINITIONS, definition);
+                    plan.create_unowned(CRD_RESOURCE, definition);
                 }
             }
         }

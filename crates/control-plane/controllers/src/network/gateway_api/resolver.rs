@@ -6,31 +6,29 @@ use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, SECRETS, SERVICES};
 use kontiki_routes::gateway::{
-    CLASSES, CONTROLLER, GATEWAYS, GRANTS, Gateway, GatewayClass, ReferenceGrant, World,
+    CLASSES, CONTROLLER, GATEWAYS, GRANTS, Gateway, GatewayClass, ObjectResolver, ReferenceGrant,
 };
 use kontiki_state::Snapshot;
 
 use crate::framework::selector::selects;
 
-#[deprecated = "Around=>SnapshotResolver later 7103"]
-pub struct Around<'a>(pub &'a Snapshot);
+pub struct SnapshotResolver<'a>(pub &'a Snapshot);
 
-impl Around<'_> {
+impl SnapshotResolver<'_> {
     /// Whether a GatewayClass names the built-in controller.
-    #[deprecated = "is_ours=>is_built_in_class later 7104"]
-    pub fn is_ours(&self, class: &str) -> bool {
+    pub fn is_built_in_class(&self, class: &str) -> bool {
         let class = self.0.find(CLASSES, "", class);
         let class = class.and_then(|class| class.typed::<GatewayClass>().ok());
         class.is_some_and(|class| class.spec.controller_name == CONTROLLER)
     }
 }
 
-impl World for Around<'_> {
+impl ObjectResolver for SnapshotResolver<'_> {
     fn gateway(&self, namespace: &str, name: &str) -> Option<Arc<Gateway>> {
         let gateway = self.0.find(GATEWAYS, namespace, name)?.typed::<Gateway>();
         gateway
             .ok()
-            .filter(|gateway| self.is_ours(&gateway.spec.gateway_class_name))
+            .filter(|gateway| self.is_built_in_class(&gateway.spec.gateway_class_name))
     }
 
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrant>> {
@@ -38,7 +36,7 @@ impl World for Around<'_> {
         grants.filter_map(|grant| grant.typed().ok()).collect()
     }
 
-    fn selects(&self, selector: &LabelSelector, namespace: &str) -> bool {
+    fn namespace_matches(&self, selector: &LabelSelector, namespace: &str) -> bool {
         let namespace = self.0.find(NAMESPACES, "", namespace);
         let namespace = namespace.and_then(|namespace| namespace.typed::<Namespace>().ok());
         namespace.is_some_and(|namespace| selects(selector, namespace.metadata.labels.as_ref()))

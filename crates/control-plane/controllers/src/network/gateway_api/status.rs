@@ -6,11 +6,11 @@ use std::sync::Arc;
 use kontiki_base::resources::{NAMESPACES, NODES, SECRETS, SERVICES};
 use kontiki_routes::gateway::{
     CLASSES, CONTROLLER, GATEWAYS, GRANTS, GROUP, Gateway, GatewayClass, HTTP_ROUTES, HttpRoute,
-    ListenerState, Parent, evaluate, listeners,
+    ListenerState, ParentStatus, evaluate, listeners,
 };
 use serde_json::{Value, json};
 
-use super::{Around, Condition, conditions};
+use super::{Condition, SnapshotResolver, conditions};
 use crate::framework::prelude::*;
 use crate::network::ingress::addresses;
 
@@ -79,9 +79,9 @@ impl Controller for GatewayStatus {
         let Some(object) = view.snapshot.find(GATEWAYS, &key.namespace, &key.name) else {
             return Ok(plan);
         };
-        let resolver = Around(view.snapshot);
+        let resolver = SnapshotResolver(view.snapshot);
         let gateway = typed::<Gateway>(Arc::clone(&object))?;
-        if !resolver.is_ours(&gateway.spec.gateway_class_name) {
+        if !resolver.is_built_in_class(&gateway.spec.gateway_class_name) {
             return Ok(plan);
         }
         let old = object.value();
@@ -97,7 +97,7 @@ impl Controller for GatewayStatus {
             json!({
                 "name": name,
                 "attachedRoutes": attached.get(name).copied().unwrap_or_default(),
-                "supportedKinds": if state.takes_http_routes { vec![kind] } else { Vec::new() },
+                "supportedKinds": if state.allows_http_routes { vec![kind] } else { Vec::new() },
                 "conditions": listener_conditions(view, &gateway, state, old),
             })
         });
@@ -145,11 +145,11 @@ fn listener_conditions(
     state: &ListenerState<'_>,
     old: &Value,
 ) -> Value {
-    let accepted = match &state.refused {
+    let accepted = match &state.rejection {
         None => ("Accepted", true, "Accepted", "The listener is accepted"),
         Some(failure) => ("Accepted", false, failure.reason, failure.message.as_str()),
     };
-    let resolved = match &state.unresolved {
+    let resolved = match &state.unresolved_refs {
         None => RESOLVED_REFS,
         Some(failure) => (
             "ResolvedRefs",
@@ -175,12 +175,12 @@ fn attached(view: &View<'_>, gateway: &WorkKey) -> BTreeMap<String, usize> {
         let Some(route) = view.try_decode::<HttpRoute>(object) else {
             continue;
         };
-        let is_parent = |parent: &Parent| {
+        let is_parent = |parent: &ParentStatus| {
             let namespace = parent.parent_ref.namespace.as_deref();
             parent.parent_ref.name == *gateway.name
                 && namespace.unwrap_or(route.namespace()) == &*gateway.namespace
         };
-        let parents = evaluate(&route, &Around(view.snapshot)).parents;
+        let parents = evaluate(&route, &SnapshotResolver(view.snapshot)).parents;
         for parent in parents.into_iter().filter(is_parent) {
             for listener in parent.accepted.unwrap_or_default() {
                 *attached.entry(listener).or_default() += 1;
@@ -220,7 +220,7 @@ impl Controller for RouteStatus {
             .as_array()
             .map_or(&[][..], Vec::as_slice);
         let is_ours = |parent: &&Value| parent["controllerName"] == CONTROLLER;
-        let parents = evaluate(&route, &Around(view.snapshot)).parents;
+        let parents = evaluate(&route, &SnapshotResolver(view.snapshot)).parents;
         let own = parents.iter().map(|parent| {
             let parent_ref = json!(parent.parent_ref);
             let previous = old
@@ -231,7 +231,7 @@ impl Controller for RouteStatus {
                 Ok(_) => ("Accepted", true, "Accepted", "The route is accepted"),
                 Err(failure) => ("Accepted", false, failure.reason, failure.message.as_str()),
             };
-            let resolved = match &parent.unresolved {
+            let resolved = match &parent.unresolved_refs {
                 None => RESOLVED_REFS,
                 Some(failure) => (
                     "ResolvedRefs",

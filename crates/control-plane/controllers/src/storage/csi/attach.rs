@@ -9,7 +9,8 @@ use k8s_openapi::api::storage::v1::{
     CSIDriver, VolumeAttachment, VolumeAttachmentSource, VolumeAttachmentSpec,
 };
 use kontiki_apimachinery::volumes::{
-    attachment_name, claims_of, is_attachment_name, is_for, used_volume_name, volume_of,
+    attachment_name, claim_volume_name, is_attachment_name, is_reserved_for, pod_claim_names,
+    unique_volume_name,
 };
 use kontiki_base::resources::{
     CSI_DRIVERS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, VOLUME_ATTACHMENTS,
@@ -154,7 +155,9 @@ fn users(
     };
     let [namespace, name] = [&claim.namespace, &claim.name].map(|it| it.as_deref().unwrap_or(""));
     let claim = view.get::<PersistentVolumeClaim>(namespace, name)?;
-    if !claim.is_some_and(|claim| is_for(volume, &claim) && volume_of(&claim) == volume.name()) {
+    if !claim.is_some_and(|claim| {
+        is_reserved_for(volume, &claim) && claim_volume_name(&claim) == volume.name()
+    }) {
         return Ok(Vec::new());
     }
     let mut users: Vec<(String, Stored<Pod>)> = Vec::new();
@@ -162,7 +165,7 @@ fn users(
     for pod in view.list_decodable::<Pod>(Some(namespace)) {
         if let Some(node) = node_of(&pod)
             && !is_finished(&pod)
-            && claims_of(&pod).iter().any(|used| used == name)
+            && pod_claim_names(&pod).iter().any(|used| used == name)
             && users.iter().all(|(existing, _)| existing != node)
         {
             users.push((node.to_owned(), pod));
@@ -191,7 +194,7 @@ fn is_used(
     let Some(status) = found.as_ref().and_then(|found| found.status.as_ref()) else {
         return Ok(false);
     };
-    let name = used_volume_name(driver, handle);
+    let name = unique_volume_name(driver, handle);
     if !status
         .volumes_in_use
         .iter()
@@ -215,7 +218,7 @@ fn is_used(
 
 fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let claim = object.typed::<PersistentVolumeClaim>().ok();
-    let name = claim.map(|claim| volume_of(&claim).to_owned());
+    let name = claim.map(|claim| claim_volume_name(&claim).to_owned());
     let name = name.filter(|name| !name.is_empty());
     name.map(|name| WorkKey::new("", name))
         .into_iter()
@@ -229,7 +232,7 @@ fn volumes_of_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if node_of(&pod).is_none() {
         return Vec::new();
     }
-    let claims = claims_of(&pod).into_iter();
+    let claims = pod_claim_names(&pod).into_iter();
     let claims = claims.filter_map(|name| {
         let resource = PERSISTENT_VOLUME_CLAIMS;
         view.snapshot.find(resource, &object.key.namespace, &name)

@@ -6,7 +6,8 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_apimachinery::volumes::{
-    NodeRef, SELECTED_NODE, best, class_of, is_for, mismatch, volume_of,
+    NodeRef, SELECTED_NODE, claim_class_name, claim_volume_name, find_matching_volume,
+    is_reserved_for, mismatch_reason,
 };
 use kontiki_base::resources::{
     CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, STORAGE_CLASSES,
@@ -108,12 +109,12 @@ fn is_unclaimed(volume: &PersistentVolume) -> bool {
 
 impl Reconciler<'_> {
     fn volume(&self) -> Result<Option<Stored<PersistentVolume>>, Error> {
-        self.view.get("", volume_of(&self.claim))
+        self.view.get("", claim_volume_name(&self.claim))
     }
 
     /// Keeps a bound claim up to date, or marks it as `Lost` if its volume is gone or bound elsewhere.
     fn check_bound(&mut self) -> Result<(), Error> {
-        if volume_of(&self.claim).is_empty() {
+        if claim_volume_name(&self.claim).is_empty() {
             let message =
                 "Bound claim has lost reference to PersistentVolume. Data on the volume is lost!";
             self.mark_lost("ClaimLost", message);
@@ -127,7 +128,7 @@ impl Reconciler<'_> {
             }
             Some(volume) => {
                 let free = is_unclaimed(&volume);
-                if free || is_for(&volume, &self.claim) {
+                if free || is_reserved_for(&volume, &self.claim) {
                     local_path::expand(&volume, &self.claim, &mut self.plan);
                     csi::expand(self.view, &volume, &self.claim, &mut self.plan)?;
                     self.bind(&volume);
@@ -164,10 +165,10 @@ impl Reconciler<'_> {
 
     fn find_volume(&mut self) -> Result<(), Error> {
         let is_provisioning = csi::is_provisioning(&self.claim);
-        if !is_provisioning && !volume_of(&self.claim).is_empty() {
+        if !is_provisioning && !claim_volume_name(&self.claim).is_empty() {
             return self.bind_named();
         }
-        let class = class_of(&self.claim).to_owned();
+        let class = claim_class_name(&self.claim).to_owned();
         let class = self.view.get::<StorageClass>("", &class)?;
         let annotations = self.claim.metadata.annotations.clone();
         let node = annotation(annotations.as_ref(), SELECTED_NODE);
@@ -201,7 +202,7 @@ impl Reconciler<'_> {
             labels: &labels,
         });
         let all = volumes.iter().map(|volume| &**volume);
-        let chosen = best(all, &self.claim, from, waits);
+        let chosen = find_matching_volume(all, &self.claim, from, waits);
         let chosen = chosen.and_then(|it| it.metadata.name.as_deref());
         if let Some(volume) = volumes.iter().find(|it| Some(it.name()) == chosen) {
             self.bind(volume);
@@ -212,7 +213,7 @@ impl Reconciler<'_> {
             let message = "waiting for first consumer to be created before binding";
             self.plan.event(&self.claim, first, message);
             refusals::forget_old(self.view, &self.claim, &mut self.plan);
-        } else if class_of(&self.claim).is_empty() {
+        } else if claim_class_name(&self.claim).is_empty() {
             let message =
                 "no persistent volumes available for this claim and no storage class is set";
             self.plan.event(&self.claim, "FailedBinding", message);
@@ -224,7 +225,7 @@ impl Reconciler<'_> {
 
     /// Binds a claim to the volume that it names, or keeps it pending.
     fn bind_named(&mut self) -> Result<(), Error> {
-        let name = volume_of(&self.claim).to_owned();
+        let name = claim_volume_name(&self.claim).to_owned();
         let Some(volume) = self.volume()? else {
             self.set_phase("Pending");
             let message = format!("volume \"{name}\" not found");
@@ -232,11 +233,11 @@ impl Reconciler<'_> {
             return Ok(());
         };
         let free = is_unclaimed(&volume);
-        if !free && !is_for(&volume, &self.claim) {
+        if !free && !is_reserved_for(&volume, &self.claim) {
             self.set_phase("Pending");
             let message = format!("volume \"{name}\" already bound to a different claim.");
             self.plan.warn(&self.claim, "FailedBinding", message);
-        } else if let Some(message) = mismatch(&volume, &self.claim) {
+        } else if let Some(message) = mismatch_reason(&volume, &self.claim) {
             self.set_phase("Pending");
             let message = format!("Cannot bind to requested volume \"{name}\": {message}");
             self.plan.warn(&self.claim, "VolumeMismatch", message);
@@ -248,7 +249,7 @@ impl Reconciler<'_> {
 
     /// Binds the claim and the volume to each other in one transaction.
     fn bind(&mut self, volume: &Stored<PersistentVolume>) {
-        let chosen = volume_of(&self.claim).is_empty();
+        let chosen = claim_volume_name(&self.claim).is_empty();
         let (claim, spec) = (&self.claim, volume.spec.clone().unwrap_or_default());
         let reserved = spec.claim_ref.is_some();
         let reference = json!({
@@ -292,7 +293,7 @@ impl Reconciler<'_> {
         node: Option<&Stored<Node>>,
     ) -> Result<(), Error> {
         let Some(class) = class else {
-            let name = class_of(&self.claim);
+            let name = claim_class_name(&self.claim);
             let message = format!("storageclass.storage.k8s.io \"{name}\" not found");
             self.plan.warn(&self.claim, "ProvisioningFailed", message);
             if self.claim.object.header.deleting {

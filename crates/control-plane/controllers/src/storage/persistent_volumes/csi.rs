@@ -6,7 +6,7 @@ mod provision;
 
 pub use expand::expand;
 use k8s_openapi::api::core::v1::{PersistentVolume, SecretReference};
-use kontiki_apimachinery::volumes::VOLUME_IN_USE;
+use kontiki_apimachinery::volumes::PV_PROTECTION_FINALIZER;
 pub use provision::{PROVISIONING_FINALIZER, is_provisioning, provision};
 use serde_json::json;
 
@@ -49,8 +49,8 @@ pub fn delete(
         return Ok(());
     };
     let mut finalizers = volume.metadata.finalizers.iter().flatten();
-    let is_deleted =
-        volume.object.header.deleting && !finalizers.any(|finalizer| finalizer == VOLUME_IN_USE);
+    let is_deleted = volume.object.header.deleting
+        && !finalizers.any(|finalizer| finalizer == PV_PROTECTION_FINALIZER);
     if is_deleted || is_attached(view, volume.name())? {
         return Ok(());
     }
@@ -75,7 +75,9 @@ pub fn delete(
     };
     match driver.call(plan, node, "DeleteVolume", volume.uid(), &request) {
         Call::Pending => {}
-        Call::Done(_) | Call::Unknown => plan.delete_released(&volume.object, VOLUME_IN_USE),
+        Call::Done(_) | Call::Unknown => {
+            plan.delete_released(&volume.object, PV_PROTECTION_FINALIZER)
+        }
         Call::Failed { message, .. } => plan.warn(volume, "VolumeFailedDelete", message),
     }
     Ok(())

@@ -13,7 +13,9 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 pub use kontiki_apimachinery::volumes::LOCAL_PATH as PROVISIONER;
-use kontiki_apimachinery::volumes::{NODE_ATTRIBUTE, capacity, class_of, requested};
+use kontiki_apimachinery::volumes::{
+    NODE_ATTRIBUTE, capacity, claim_class_name, requested_storage,
+};
 use serde_json::{Value, json};
 
 use super::{PROVISIONED_BY, annotation};
@@ -91,7 +93,7 @@ pub fn volume(
             access_modes: spec.access_modes,
             volume_mode: Some("Filesystem".into()),
             persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
-            storage_class_name: Some(class_of(claim).to_owned()),
+            storage_class_name: Some(claim_class_name(claim).to_owned()),
             mount_options: class.mount_options.clone(),
             claim_ref: Some(reference_to(claim)),
             csi: Some(CSIPersistentVolumeSource {
@@ -142,7 +144,7 @@ pub fn expand(
 ) {
     let ours =
         annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY) == Some(PROVISIONER);
-    if !ours || requested(claim) <= capacity(volume) {
+    if !ours || requested_storage(claim) <= capacity(volume) {
         return;
     }
     let spec = claim.spec.clone().unwrap_or_default();

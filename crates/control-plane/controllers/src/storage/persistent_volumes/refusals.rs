@@ -6,7 +6,7 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_apimachinery::time;
-use kontiki_apimachinery::volumes::{REFUSING_NODES, SELECTED_NODE, refusing_nodes};
+use kontiki_apimachinery::volumes::{FAILED_NODES, SELECTED_NODE, failed_nodes};
 use serde_json::Value;
 
 use crate::framework::prelude::*;
@@ -26,16 +26,16 @@ pub fn record(claim: &PersistentVolumeClaim, now_ms: u64, value: &mut Value) {
     let Some(Value::String(node)) = annotations.remove(SELECTED_NODE) else {
         return;
     };
-    let (_, mut nodes) = refusing_nodes(claim);
+    let (_, mut nodes) = failed_nodes(claim);
     nodes.push(&node);
     let from = nodes.len().saturating_sub(MAX_NODES);
     let annotation = format!("{} {}", time::rfc3339(now_ms), nodes[from..].join(" "));
-    annotations.insert(REFUSING_NODES.to_owned(), annotation.into());
+    annotations.insert(FAILED_NODES.to_owned(), annotation.into());
 }
 
 /// Lets the scheduler choose among all nodes again when the refusals are old.
 pub fn forget_old(view: &View<'_>, claim: &Stored<PersistentVolumeClaim>, plan: &mut Plan) {
-    let (at_ms, nodes) = refusing_nodes(claim);
+    let (at_ms, nodes) = failed_nodes(claim);
     let left_ms = (at_ms + TTL_MS).saturating_sub(view.now_ms);
     if left_ms == 0 {
         plan.edit(&claim.object, forget);
@@ -48,6 +48,6 @@ pub fn forget_old(view: &View<'_>, claim: &Stored<PersistentVolumeClaim>, plan: 
 pub fn forget(claim: &mut Value) {
     let annotations = metadata_mut(claim).get_mut("annotations");
     if let Some(annotations) = annotations.and_then(Value::as_object_mut) {
-        annotations.remove(REFUSING_NODES);
+        annotations.remove(FAILED_NODES);
     }
 }

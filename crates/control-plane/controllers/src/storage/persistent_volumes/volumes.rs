@@ -1,7 +1,7 @@
 //! The phase of a volume, and what happens to it after its claim is deleted.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kontiki_apimachinery::volumes::volume_of;
+use kontiki_apimachinery::volumes::claim_volume_name;
 use kontiki_base::resources::{
     CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS,
 };
@@ -47,7 +47,9 @@ impl Controller for VolumePhases {
         match claim.filter(|claim| claim.uid() == uid) {
             None => release(view, &volume, &mut plan)?,
             // `ClaimBinder` writes both sides of the binding.
-            Some(claim) if volume_of(&claim) == volume.name() || volume_of(&claim).is_empty() => {}
+            Some(claim)
+                if claim_volume_name(&claim) == volume.name()
+                    || claim_volume_name(&claim).is_empty() => {}
             Some(_) => unbind(view, &volume, &mut plan)?,
         }
         Ok(plan)
@@ -60,7 +62,9 @@ fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     };
     // Include the volume that may have been provisioned for the claim but is not bound yet.
     let made = local_path::name_for(&object.header.uid);
-    let named = [volume_of(&claim), &made].map(str::to_owned).into_iter();
+    let named = [claim_volume_name(&claim), &made]
+        .map(str::to_owned)
+        .into_iter();
     let named = named.filter(|name| !name.is_empty());
     named.map(|name| WorkKey::new("", name)).collect()
 }

@@ -1,7 +1,7 @@
 //! A VolumeAttributesClass is in use if any volume or claim has or requests it.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
-use kontiki_apimachinery::volumes::ATTRIBUTES_CLASS_IN_USE;
+use kontiki_apimachinery::volumes::VAC_PROTECTION_FINALIZER;
 use kontiki_base::resources::{
     PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTRIBUTES_CLASSES,
 };
@@ -27,7 +27,7 @@ impl Controller for AttributesClassProtection {
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         if let Some(class) = view.snapshot.find(VOLUME_ATTRIBUTES_CLASSES, "", &key.name) {
-            protect(&mut plan, &class, ATTRIBUTES_CLASS_IN_USE, || {
+            protect(&mut plan, &class, VAC_PROTECTION_FINALIZER, || {
                 let volumes = view.list::<PersistentVolume>(None)?;
                 let claims = view.list::<PersistentVolumeClaim>(None)?;
                 Ok(volumes.iter().any(|volume| volume_uses(volume, &key.name))

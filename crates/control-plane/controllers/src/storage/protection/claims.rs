@@ -2,7 +2,7 @@
 //! with a claim that is being deleted.
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_apimachinery::volumes::{CLAIM_IN_USE, claims_of};
+use kontiki_apimachinery::volumes::{PVC_PROTECTION_FINALIZER, pod_claim_names};
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};
 
 use super::protect;
@@ -25,7 +25,7 @@ impl Controller for ClaimProtection {
             .snapshot
             .find(PERSISTENT_VOLUME_CLAIMS, &key.namespace, &key.name)
         {
-            protect(&mut plan, &claim, CLAIM_IN_USE, || {
+            protect(&mut plan, &claim, PVC_PROTECTION_FINALIZER, || {
                 let pods = view.list::<Pod>(Some(&key.namespace))?;
                 Ok(pods.iter().any(|pod| uses(pod, &key.name)))
             })?;
@@ -35,7 +35,7 @@ impl Controller for ClaimProtection {
 }
 
 fn uses(pod: &Pod, claim: &str) -> bool {
-    crate::framework::pods::is_bound(pod) && claims_of(pod).iter().any(|name| name == claim)
+    crate::framework::pods::is_bound(pod) && pod_claim_names(pod).iter().any(|name| name == claim)
 }
 
 /// Maps a pod to those of its claims that are being deleted.
@@ -50,7 +50,7 @@ fn terminating_claims(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
             .find(PERSISTENT_VOLUME_CLAIMS, namespace, name);
         claim.is_some_and(|claim| claim.header.deleting)
     };
-    let claims = claims_of(&pod).into_iter().filter(waits);
+    let claims = pod_claim_names(&pod).into_iter().filter(waits);
     claims
         .map(|name| WorkKey::new(namespace.clone(), name))
         .collect()

@@ -2,7 +2,7 @@
 //! would leak the storage.
 
 use k8s_openapi::api::core::v1::PersistentVolume;
-use kontiki_apimachinery::volumes::VOLUME_IN_USE;
+use kontiki_apimachinery::volumes::PV_PROTECTION_FINALIZER;
 use kontiki_base::resources::{CSI_DRIVERS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS};
 
 use super::protect;
@@ -30,7 +30,7 @@ impl Controller for VolumeProtection {
         if let Some(volume) = view.get::<PersistentVolume>("", &key.name)? {
             let status = volume.status.as_ref();
             let is_bound = status.and_then(|it| it.phase.as_deref()) == Some("Bound");
-            protect(&mut plan, &volume.object, VOLUME_IN_USE, || {
+            protect(&mut plan, &volume.object, PV_PROTECTION_FINALIZER, || {
                 Ok(is_bound
                     || is_attached(view, volume.name())?
                     || is_left_to_driver(view, &volume)?)

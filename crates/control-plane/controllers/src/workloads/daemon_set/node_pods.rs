@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
-use kontiki_apimachinery::scheduling::{any_tolerates, node_affinity_admits};
+use kontiki_apimachinery::scheduling::{any_tolerates, matches_node_affinity};
 
 use super::template::NODE_FIELD;
 use crate::framework::nodes::taints_of;
@@ -26,7 +26,7 @@ pub fn fit(pod: &Pod, node: &Node) -> Fit {
     let Some(spec) = &pod.spec else { return no };
     let named = spec.node_name.as_deref().filter(|named| !named.is_empty());
     let labels = node.metadata.labels.clone().unwrap_or_default();
-    if named.is_some_and(|named| named != name) || !node_affinity_admits(pod, &labels, name) {
+    if named.is_some_and(|named| named != name) || !matches_node_affinity(pod, &labels, name) {
         return no;
     }
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();

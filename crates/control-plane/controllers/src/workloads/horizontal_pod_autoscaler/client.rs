@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::PERIOD_MS;
 use super::replicas::{Sample, Samples};
-use crate::Question;
+use crate::ApiRequest;
 use crate::framework::view::View;
 
 const CUSTOM: &str = "custom.metrics.k8s.io";
@@ -44,7 +44,7 @@ impl MetricError {
 pub struct MetricsClient<'a> {
     view: &'a View<'a>,
     namespace: &'a str,
-    pub requests: RefCell<Vec<Question>>,
+    pub requests: RefCell<Vec<ApiRequest>>,
 }
 
 impl<'a> MetricsClient<'a> {
@@ -201,7 +201,7 @@ impl<'a> MetricsClient<'a> {
         path: String,
         query: Vec<(&'static str, String)>,
     ) -> Result<Vec<Value>, MetricError> {
-        let request = Question {
+        let request = ApiRequest {
             path,
             query,
             body: None,

@@ -14,7 +14,7 @@ use kontiki_apimachinery::selector::LabelSelector;
 use super::client::{MetricError, MetricsClient, milli};
 use super::replicas::{self, Samples, Usage, UsageTarget};
 use super::target::{self, Target};
-use crate::Question;
+use crate::ApiRequest;
 use crate::framework::prelude::*;
 
 /// `--horizontal-pod-autoscaler-tolerance`.
@@ -32,7 +32,7 @@ impl Tolerance {
         let number = |rules: Option<&HPAScalingRules>| {
             let text = rules.and_then(|rules| rules.tolerance.as_ref());
             let quantity = text.and_then(|text| text.0.parse::<Quantity>().ok());
-            quantity.map_or(TOLERANCE, Quantity::approximate)
+            quantity.map_or(TOLERANCE, Quantity::to_f64)
         };
         let behavior = spec.behavior.as_ref();
         Self {
@@ -130,7 +130,7 @@ impl<'a> Evaluator<'a> {
     }
 
     /// The requests that must be answered before the proposal is valid.
-    pub fn into_requests(self) -> Vec<Question> {
+    pub fn into_requests(self) -> Vec<ApiRequest> {
         self.client.requests.into_inner()
     }
 
@@ -419,7 +419,7 @@ fn thousandths(quantity: &Option<ApiQuantity>) -> Option<i64> {
 }
 
 fn to_quantity(thousandths: i64) -> ApiQuantity {
-    ApiQuantity(Quantity::milli(thousandths).to_string())
+    ApiQuantity(Quantity::from_milli(thousandths).to_string())
 }
 
 fn average_status(thousandths: i64) -> MetricValueStatus {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, ResourceRequirements};
-use kontiki_apimachinery::pod::sidecars::lasting_containers;
+use kontiki_apimachinery::pod::sidecars::long_running_containers;
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
 
 use super::metrics::Tolerance;
@@ -269,7 +269,7 @@ fn request(pod: &Stored<Pod>, resource: &str, container: &str) -> Result<i64, St
     {
         return Ok(pod_level);
     }
-    let mut selected = lasting_containers(spec)
+    let mut selected = long_running_containers(spec)
         .filter(|it| container.is_empty() || it.name == container)
         .peekable();
     if selected.peek().is_none() {

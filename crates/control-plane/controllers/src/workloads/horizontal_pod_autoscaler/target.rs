@@ -51,7 +51,7 @@ pub fn resolve(
     let served =
         served.ok_or_else(|| format!("no matches for kind {kind:?} in version {version:?}"))?;
     let resource = served.resource();
-    if !served.has(Subresource::Scale) {
+    if !served.has_subresource(Subresource::Scale) {
         return Err("the server could not find the requested resource".to_owned());
     }
     let object = view.snapshot.find(resource, namespace, name);

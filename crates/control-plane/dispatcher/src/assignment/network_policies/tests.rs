@@ -45,8 +45,14 @@ async fn node_gets_the_policies_of_its_pods_with_peer_addresses() {
             to,
         }]),
     };
-    assert_eq!(sent.ingress, Some(vec![rule(To::Named("http".into()))]));
-    assert_eq!(sent.egress, Some(vec![rule(To::At(vec![(web, 8080)]))]));
+    assert_eq!(
+        sent.ingress,
+        Some(vec![rule(PortNumbers::Named("http".into()))])
+    );
+    assert_eq!(
+        sent.egress,
+        Some(vec![rule(PortNumbers::At(vec![(web, 8080)]))])
+    );
 
     // Policies and pods that don't affect this node are not sent, but a new peer is.
     cluster.put(RESOURCE, "default", "of-web", policy("web"));

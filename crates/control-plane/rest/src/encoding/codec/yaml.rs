@@ -31,7 +31,7 @@ pub fn read(bytes: &[u8]) -> Result<Body, Status> {
     };
     let value = value.map_err(|error| bad_request(&error))?;
     // The parser only limits the depth of the text. Aliases can nest values more deeply than that.
-    if Size::of(&value).depth > NESTING_DEPTH {
+    if Size::measure(&value).depth > NESTING_DEPTH {
         let message = format!("error converting YAML to JSON: nested deeper than {NESTING_DEPTH}");
         return Err(Status::bad_request(message));
     }

@@ -2,8 +2,8 @@
 //! measure it, then while it is sent. This costs CPU time, but the list never has to fit into memory.
 
 use http::StatusCode;
-use kontiki_apimachinery::protobuf::{Form, write_tail};
-use kontiki_apiserver::{Page, Walk};
+use kontiki_apimachinery::protobuf::{Encoder, write_tail};
+use kontiki_apiserver::{LazyItems, Page};
 use kontiki_base::status::Status;
 use kontiki_state::Object;
 
@@ -23,7 +23,7 @@ pub(super) async fn encode(
     let is_short = stored_size(&page, SINGLE_PASS_BYTES) <= SINGLE_PASS_BYTES;
     let mut payload = Vec::new();
     let metadata = metadata(&page);
-    Form::write_list_metadata(&metadata, &mut payload)
+    Encoder::write_list_metadata(&metadata, &mut payload)
         .map_err(|error| respond::protobuf_error(&error))?;
     let mut items = ItemEncoder {
         item,
@@ -31,7 +31,7 @@ pub(super) async fn encode(
         json: Vec::new(),
     };
     if is_short {
-        for object in page.items.walk() {
+        for object in page.items.iter_lazy() {
             items.write(&object, &mut payload)?;
         }
         let mut message = Vec::with_capacity(payload.len() + 128);
@@ -46,13 +46,13 @@ pub(super) async fn encode(
             encoding.gzip,
         ));
     }
-    let n_bytes = payload.len() + items.measure(page.items.walk()).await?;
+    let n_bytes = payload.len() + items.measure(page.items.iter_lazy()).await?;
     let mut head = Vec::new();
     list.write_head(n_bytes, &mut head);
     head.append(&mut payload);
     let chunks = Chunks {
         head: Some(head),
-        objects: page.items.walk(),
+        objects: page.items.iter_lazy(),
         items,
         is_done: false,
     };
@@ -60,15 +60,16 @@ pub(super) async fn encode(
 }
 
 /// The protobuf types of an item and of the list.
-fn message_types(transformer: &Transformer) -> Result<(Form, Form), Status> {
+fn message_types(transformer: &Transformer) -> Result<(Encoder, Encoder), Status> {
     let (api_version, item, list) = transformer.types();
-    let form =
-        |kind: &str| Form::of(api_version, kind).map_err(|error| respond::protobuf_error(&error));
+    let form = |kind: &str| {
+        Encoder::new(api_version, kind).map_err(|error| respond::protobuf_error(&error))
+    };
     Ok((form(&item)?, form(&list)?))
 }
 
 struct ItemEncoder {
-    item: Form,
+    item: Encoder,
     transformer: Transformer,
     /// Scratch buffer for the JSON of the current item.
     json: Vec<u8>,
@@ -84,7 +85,7 @@ impl ItemEncoder {
     }
 
     /// Computes the encoded size of all items. Yields between chunks, because this may take seconds.
-    async fn measure(&mut self, objects: Walk) -> Result<usize, Status> {
+    async fn measure(&mut self, objects: LazyItems) -> Result<usize, Status> {
         let (mut n_bytes, mut chunk) = (0, Vec::new());
         for object in objects {
             self.write(&object, &mut chunk)?;
@@ -101,7 +102,7 @@ impl ItemEncoder {
 /// Encodes a list as protobuf, one chunk at a time.
 struct Chunks {
     head: Option<Vec<u8>>,
-    objects: Walk,
+    objects: LazyItems,
     items: ItemEncoder,
     is_done: bool,
 }

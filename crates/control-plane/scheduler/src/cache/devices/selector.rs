@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceSelector};
 use kontiki_apimachinery::semver::Version;
 use kontiki_cel::{Budget, Program, Value, Variables};
-use kontiki_kinds::resource::devices::{DEVICE, compile};
+use kontiki_kinds::resource::devices::{DEVICE_VARIABLE, compile_selector};
 
 /// The reason why a selector cannot be evaluated.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -37,14 +37,14 @@ impl Selector {
     fn new(source: &str) -> Self {
         let literals = source.split(['"', '\'']).skip(1).step_by(2);
         Self {
-            program: compile(source).map_err(|error| Error::Compile(error.to_string())),
+            program: compile_selector(source).map_err(|error| Error::Compile(error.to_string())),
             literals: literals.map(str::to_owned).collect(),
         }
     }
 
     pub fn matches(&self, driver: &str, device: &Device) -> Result<bool, Error> {
         let program = self.program.as_ref().map_err(Error::clone)?;
-        let variables = Variables::new().with(DEVICE, self.value(driver, device));
+        let variables = Variables::new().with(DEVICE_VARIABLE, self.value(driver, device));
         let matches = program.evaluate_bool(&variables, &mut Budget::default());
         matches.map_err(|error| Error::Runtime(error.to_string()))
     }
@@ -59,12 +59,12 @@ impl Selector {
             Some((name.as_str(), Value::Quantity(quantity)))
         });
         let fields = [
-            ("driver", Value::text(driver.to_owned())),
+            ("driver", Value::string(driver.to_owned())),
             ("allowMultipleAllocations", Value::Bool(false)),
             ("attributes", self.by_domain(driver, attributes)),
             ("capacity", self.by_domain(driver, capacity)),
         ];
-        let fields = fields.map(|(name, value)| (Value::text(name), value));
+        let fields = fields.map(|(name, value)| (Value::string(name), value));
         Value::map(fields.into())
     }
 
@@ -80,11 +80,11 @@ impl Selector {
         for (name, value) in values {
             let (domain, name) = name.split_once('/').unwrap_or((driver, name));
             let domain = domains.entry(domain.to_owned()).or_default();
-            domain.push((Value::text(name.to_owned()), value));
+            domain.push((Value::string(name.to_owned()), value));
         }
         let domains = domains
             .into_iter()
-            .map(|(domain, values)| (Value::text(domain), Value::map(values)));
+            .map(|(domain, values)| (Value::string(domain), Value::map(values)));
         Value::map(domains.collect())
     }
 }
@@ -92,7 +92,7 @@ impl Selector {
 fn attribute_value(attribute: &DeviceAttribute) -> Option<Value<'static>> {
     let number = attribute.int.map(Value::Int);
     let boolean = attribute.bool.map(Value::Bool);
-    let text = attribute.string.clone().map(Value::text);
+    let text = attribute.string.clone().map(Value::string);
     let version = attribute
         .version
         .as_deref()

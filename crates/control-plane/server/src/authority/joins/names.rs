@@ -1,6 +1,6 @@
 //! Decides whether a joining machine gets the name that it requests, and records which key holds each node name.
 
-use kontiki_apiserver::revocation::{Joined, RESOURCE, Record};
+use kontiki_apiserver::authn::revocation::{Joined, RESOURCE, Record};
 use kontiki_base::limits::UPDATE_RETRIES;
 use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};

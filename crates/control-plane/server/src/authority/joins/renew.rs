@@ -1,13 +1,13 @@
 //! Renews the certificates of nodes, gateways and administrators, who authenticate with their current one.
 
-use kontiki_apimachinery::meta::AUTHORITIES;
+use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_apiserver::authn::PeerCert;
-use kontiki_apiserver::relay::{GATEWAY_PREFIX, GATEWAYS};
-use kontiki_apiserver::revocation::{NODE_PREFIX, voiding_record};
+use kontiki_apiserver::authn::revocation::{NODE_PREFIX, voiding_record};
+use kontiki_apiserver::watch::relay::{GATEWAY_PREFIX, GATEWAYS};
 use kontiki_apiserver::{PatchType, Target, WriteOptions};
 use kontiki_base::resources::NODES;
 use kontiki_base::status::{Reason, Status};
-use kontiki_grpc::{ClientIdentity, JoinAuthority as _, Renew};
+use kontiki_grpc::{CertificateRenewal, ClientIdentity, JoinAuthority as _};
 use kontiki_pki::{ADMIN_GROUP, NODE_GROUP, Subject};
 use serde_json::json;
 
@@ -18,12 +18,15 @@ const RENEWABLE: [&str; 3] = [NODE_GROUP, GATEWAYS, ADMIN_GROUP];
 
 impl JoinService {
     /// The connection's certificate was verified when it was opened, which may be long ago.
-    pub(super) async fn renew_client(&self, request: Renew) -> Result<ClientIdentity, Status> {
-        if !self.is_client(&request.cert_der) {
+    pub(super) async fn renew_client(
+        &self,
+        request: CertificateRenewal,
+    ) -> Result<ClientIdentity, Status> {
+        if !self.is_trusted_client(&request.cert_der) {
             let reason = "the certificate was not issued by this cluster, or has expired";
             return Err(Status::new(Reason::Unauthorized, reason));
         }
-        let subject = Subject::of_client(&request.cert_der).map_err(bad_request)?;
+        let subject = Subject::from_client_cert(&request.cert_der).map_err(bad_request)?;
         if !subject.groups.iter().any(|it| RENEWABLE.contains(&&**it)) {
             let reason = "users must renew their certificates with a CertificateSigningRequest";
             return Err(Status::new(Reason::Forbidden, reason));
@@ -59,7 +62,11 @@ impl JoinService {
         Ok(self.identity(String::new()))
     }
 
-    fn reissue(&self, request: &Renew, mut subject: Subject) -> Result<ClientIdentity, Status> {
+    fn reissue(
+        &self,
+        request: &CertificateRenewal,
+        mut subject: Subject,
+    ) -> Result<ClientIdentity, Status> {
         // The new certificate gets the revision at which the old one was checked. So a revocation that this replica has not
         // applied yet voids both.
         let snapshot = self.consensus.store().snapshot();
@@ -92,7 +99,7 @@ impl JoinService {
             namespace: String::new(),
             ..target(NODES, name)?
         };
-        let patch = json!({ "metadata": { "annotations": { AUTHORITIES: ca_digest } } });
+        let patch = json!({ "metadata": { "annotations": { AUTHORITIES_ANNOTATION: ca_digest } } });
         let options = WriteOptions::default();
         let (context, patch) = (context(), patch.into());
         let patched = self

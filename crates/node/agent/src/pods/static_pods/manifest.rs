@@ -82,7 +82,7 @@ fn pod(node_name: &str, path: &str, text: &str) -> Result<Pod, Error> {
     }
     let kind =
         kontiki_kinds::by_resource(kontiki_base::resources::PODS).expect("Pod is a built-in kind");
-    kind.check(&mut value).map_err(Error::Invalid)?;
+    kind.prune(&mut value).map_err(Error::Invalid)?;
     let mut hash = Sha256::new();
     for part in [node_name, path, &value.to_string()] {
         hash.update(part.as_bytes());

@@ -23,7 +23,7 @@ impl Worker {
             }
             Ok(())
         };
-        trace::follow(context.as_deref(), "pod steps", || about, acting).await
+        trace::remote_child_span(context.as_deref(), "pod steps", || about, acting).await
     }
 
     async fn execute_step(&mut self, step: Step) -> Result<(), RuntimeError> {

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
-use kontiki_apimachinery::pod::sidecars::lasting_ports;
+use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_network::{HostPort, PodAttachment};
 use kontiki_runtime::{Error as RuntimeError, labels};
 
@@ -175,7 +175,7 @@ pub(super) fn host_ports(pod: &Pod) -> Vec<HostPort> {
         return Vec::new();
     }
     let number = |port: i32| u16::try_from(port).ok().filter(|port| *port > 0);
-    let opened = lasting_ports(pod.spec()).filter_map(|port| {
+    let opened = long_running_ports(pod.spec()).filter_map(|port| {
         let ip: Option<IpAddr> = port.host_ip.as_deref().and_then(|ip| ip.parse().ok());
         Some(HostPort {
             ip: ip.filter(|ip| !ip.is_unspecified()),

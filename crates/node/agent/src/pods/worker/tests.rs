@@ -10,7 +10,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_network::hollow::Hollow;
 use kontiki_network::{NodeNetwork, PodNetwork as _};
 use kontiki_proto::node::PodStatusUpdate;
-use kontiki_runtime::fake::{Fake, once_ends};
+use kontiki_runtime::fake::{Fake, exit_if_once};
 use serde_json::{Value, json};
 
 use super::*;
@@ -68,7 +68,7 @@ impl Rig {
     /// Pods write files only if there is a `data_dir`.
     async fn over(pod: Value, data_dir: Option<PathBuf>) -> Self {
         let clock: SharedClock = Arc::new(ExecutorClock(tokio::time::Instant::now()));
-        let fake = Fake::new(Arc::clone(&clock), once_ends);
+        let fake = Fake::new(Arc::clone(&clock), exit_if_once);
         let network = Hollow::default();
         network
             .configure(NodeNetwork {

@@ -2,22 +2,22 @@
 
 use std::path::Path;
 
-use kontiki_state::resource_set::Resources;
+use kontiki_state::resource_set::ResourceSet;
 use kontiki_state::{Command, Object, State};
 
 use super::*;
 use crate::state::tests::{apply, create, dir};
-use crate::{DataDir, Encryptor, Sealing, SnapshotDir};
+use crate::{DataDir, EncryptionConfig, Encryptor, SnapshotDir};
 
-fn encrypted_dir(root: &Path, resources: Resources) -> DataDir {
+fn encrypted_dir(root: &Path, resources: ResourceSet) -> DataDir {
     let keyring = root.join("keys").join("ring");
-    let encryptor = Encryptor::open(&Sealing { keyring, resources }).unwrap();
+    let encryptor = Encryptor::open(&EncryptionConfig { keyring, resources }).unwrap();
     encryptor.save().unwrap();
     dir(&root.join("data")).with_encryptor(encryptor)
 }
 
-fn configmaps() -> Resources {
-    Resources::exactly(["configmaps"])
+fn configmaps() -> ResourceSet {
+    ResourceSet::from_names(["configmaps"])
 }
 
 /// Whether any file below `folder` contains `bytes`.
@@ -69,8 +69,8 @@ fn objects_are_migrated_after_every_change_of_key_or_resources() {
     let encryptor = dir.encryptor().clone();
     let store = StateStore::open(&dir).unwrap();
     let objects = sorted(store.objects().unwrap());
-    assert!(!encryptor.is_settled());
-    assert_eq!(store.tally().unwrap().plain, 200);
+    assert!(!encryptor.is_migrated());
+    assert_eq!(store.key_usage().unwrap().plain, 200);
     fill(&mut state, &store, 10);
     reencrypt_all(&store);
     store.compact_encrypted().unwrap();
@@ -79,18 +79,18 @@ fn objects_are_migrated_after_every_change_of_key_or_resources() {
         !dir_contains(temp.path(), b"\"metadata\":{}"),
         "found plaintext on disk"
     );
-    let usage = store.tally().unwrap();
-    assert_eq!(usage.sealed, [(encryptor.keys()[0].id, 210)].into());
-    assert!(encryptor.settle(encryptor.epoch()).unwrap());
+    let usage = store.key_usage().unwrap();
+    assert_eq!(usage.encrypted, [(encryptor.keys()[0].id, 210)].into());
+    assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
     assert_eq!(sorted(store.objects().unwrap())[..1], objects[..1]);
 
     encryptor.rotate(1).unwrap();
     fill(&mut state, &store, 5);
     reencrypt_all(&store);
     store.flush();
-    assert!(encryptor.settle(encryptor.epoch()).unwrap());
+    assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
     assert_eq!(
-        store.tally().unwrap().sealed,
+        store.key_usage().unwrap().encrypted,
         [(encryptor.keys()[0].id, 215)].into()
     );
     let meta = store.meta();
@@ -98,13 +98,13 @@ fn objects_are_migrated_after_every_change_of_key_or_resources() {
     assert!(matches!(store.reencrypt(None), Err(Error::Closed(_))));
     drop(store);
 
-    let off = encrypted_dir(temp.path(), Resources::NONE);
+    let off = encrypted_dir(temp.path(), ResourceSet::NONE);
     let store = StateStore::open(&off).unwrap();
-    let loaded = State::load(meta.origin, store.objects().unwrap()).unwrap();
+    let loaded = State::load(meta.position, store.objects().unwrap()).unwrap();
     assert_eq!(loaded.hash(), state.hash());
-    assert!(!off.encryptor().is_settled());
+    assert!(!off.encryptor().is_migrated());
     reencrypt_all(&store);
-    assert_eq!(store.tally().unwrap(), Tally::default());
+    assert_eq!(store.key_usage().unwrap(), KeyUsage::default());
     assert_eq!(
         store.meta(),
         meta,
@@ -171,9 +171,9 @@ fn received_snapshot_is_reencrypted_with_the_local_key() {
     drop(incoming);
     reencrypt_all(&target);
     target.flush();
-    assert!(encryptor.settle(encryptor.epoch()).unwrap());
+    assert!(encryptor.finish_migration(encryptor.epoch()).unwrap());
     assert_eq!(
-        target.tally().unwrap().sealed,
+        target.key_usage().unwrap().encrypted,
         [(encryptor.keys()[0].id, 3)].into()
     );
     assert_eq!(target.objects().unwrap().len(), 3);

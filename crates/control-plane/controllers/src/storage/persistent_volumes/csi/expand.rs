@@ -4,7 +4,7 @@ use k8s_openapi::api::core::v1::{
     CSIPersistentVolumeSource, PersistentVolume, PersistentVolumeClaim, Pod,
 };
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
-use kontiki_apimachinery::volumes::{LOCAL_PATH, capacity, claims_of, requested};
+use kontiki_apimachinery::volumes::{LOCAL_PATH, capacity, pod_claim_names, requested_storage};
 use serde_json::{Value, json};
 
 use super::RETRY_MS;
@@ -41,7 +41,7 @@ pub fn expand(
         source,
         plan,
     };
-    if requested(claim) > capacity(volume) {
+    if requested_storage(claim) > capacity(volume) {
         work.volume()
     } else if is_pending(claim) {
         work.file_system()
@@ -76,7 +76,7 @@ impl Reconciler<'_> {
         let spec = self.volume.spec.clone().unwrap_or_default();
         Ok(Some(json!({
             "volume_id": self.source.volume_handle,
-            "capacity_range": {"required_bytes": bytes(requested(self.claim))},
+            "capacity_range": {"required_bytes": bytes(requested_storage(self.claim))},
             "volume_capability": capability(&spec, self.source.fs_type.as_deref()),
             "secrets": secrets,
         })))
@@ -112,7 +112,7 @@ impl Reconciler<'_> {
                 return Ok(());
             }
         };
-        let size = requested(self.claim).to_string();
+        let size = requested_storage(self.claim).to_string();
         self.plan.edit(&self.volume.object, |value| {
             value["spec"]["capacity"]["storage"] = json!(size);
         });
@@ -137,7 +137,9 @@ impl Reconciler<'_> {
             .view
             .list_decodable::<Pod>(Some(self.claim.namespace()));
         let node = pods.iter().find_map(|pod| {
-            let uses = claims_of(pod).iter().any(|name| name == self.claim.name());
+            let uses = pod_claim_names(pod)
+                .iter()
+                .any(|name| name == self.claim.name());
             let is_running = pod.phase() == PodPhase::Running;
             let node = pod.spec.as_ref()?.node_name.clone();
             node.filter(|_| uses && is_running)
@@ -166,7 +168,7 @@ impl Reconciler<'_> {
     }
 
     fn finish(&mut self) {
-        let size = requested(self.claim).to_string();
+        let size = requested_storage(self.claim).to_string();
         self.plan.edit_status(&self.claim.object, |value| {
             value["status"]["capacity"]["storage"] = json!(size);
             if let Some(status) = value["status"].as_object_mut() {

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::meta::{add_finalizer, remove_finalizer};
 use kontiki_apimachinery::quantity::{Format, Quantity};
-use kontiki_apimachinery::volumes::{allows, class_of, requested};
+use kontiki_apimachinery::volumes::{claim_class_name, class_allows_node, requested_storage};
 use serde_json::{Value, json};
 
 use super::{DELETION_SECRET, RETRY_MS};
@@ -69,7 +69,7 @@ pub fn provision(
     let mut nodes = driver.nodes(None);
     nodes.retain(|(found, _)| {
         let labels = found.metadata.labels.clone().unwrap_or_default();
-        allows(class, &labels)
+        class_allows_node(class, &labels)
     });
     let is_selected = |found: &Stored<Node>| node.is_none_or(|node| node.name() == found.name());
     let is_elsewhere = !nodes.is_empty() && !nodes.iter().any(|(found, _)| is_selected(found));
@@ -144,7 +144,7 @@ impl<'a> VolumeRequest<'a> {
                 claim_ref: Some(local_path::reference_to(claim)),
                 mount_options: class.mount_options.clone(),
                 persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
-                storage_class_name: Some(class_of(claim).to_owned()),
+                storage_class_name: Some(claim_class_name(claim).to_owned()),
                 volume_mode: Some(mode),
                 ..PersistentVolumeSpec::default()
             },
@@ -221,7 +221,7 @@ impl<'a> VolumeRequest<'a> {
         let fs_type = self.fs_type().map(String::as_str);
         json!({
             "name": self.name,
-            "capacity_range": {"required_bytes": bytes(requested(self.claim))},
+            "capacity_range": {"required_bytes": bytes(requested_storage(self.claim))},
             "volume_capabilities": [capability(&self.spec, fs_type)],
             "parameters": own.collect::<BTreeMap<_, _>>(),
             "secrets": secrets,
@@ -235,7 +235,7 @@ impl<'a> VolumeRequest<'a> {
     fn volume(&self, created: &Value) -> Result<PersistentVolume, Error> {
         // If the driver reports no capacity, the volume has the requested size.
         let size = created["capacity_bytes"].as_i64().filter(|size| *size > 0);
-        let size = size.unwrap_or_else(|| bytes(requested(self.claim)));
+        let size = size.unwrap_or_else(|| bytes(requested_storage(self.claim)));
         let driver = &self.class.provisioner;
         let mut volume = json!({
             "metadata": {"name": self.name, "annotations": {PROVISIONED_BY: driver}},
@@ -247,7 +247,7 @@ impl<'a> VolumeRequest<'a> {
             annotations[DELETION_SECRET[1]] = json!(by.name);
         }
         let spec = &mut volume["spec"];
-        let size = Quantity::units(size, Format::BinarySi).to_string();
+        let size = Quantity::from_units(size, Format::BinarySi).to_string();
         spec["capacity"] = json!({"storage": size});
         spec["csi"] = json!({
             "driver": driver,
