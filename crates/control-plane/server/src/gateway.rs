@@ -53,6 +53,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
         served_cert,
         clients,
         repair,
+        unavailable.clone(),
     );
     let renewal = spawn(TaskKind::Housekeeping, renewal);
     let revocations = relay::follow_revocations(remote.clone(), connections.clone());
@@ -135,7 +136,11 @@ async fn renew(
     mut served_cert: String,
     clients: ClientCerts,
     mut repair: GatewayRepair,
+    mut unavailable: watch::Receiver<bool>,
 ) {
+    // Wait until a replica is picked, or none can be reached. A replica that is polled only once would go on listing this
+    // gateway as behind, and delay the next step of a rotation.
+    let _ = unavailable.changed().await;
     loop {
         repair.run(&cert_files, &RemoteSigner(remote.clone())).await;
         if let Err(error) =
