@@ -57,9 +57,9 @@ pub trait Runtime: Send + Sync + 'static {
         id: &'a str,
         resources: ContainerResources,
     ) -> BoxFuture<'a, Result<()>>;
-    /// Sends a signal; a container that ended is no error.
+    /// Sends a signal; a container that ended is not an error.
     fn kill<'a>(&'a self, id: &'a str, signal: &'a str) -> BoxFuture<'a, Result<()>>;
-    /// Removes a container, killing it first when it runs; an absent one is no error.
+    /// Removes a container, killing it first when it runs; an absent one is not an error.
     fn remove<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;
     /// Runs a command inside a running container and waits for its end.
     fn exec<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>>;

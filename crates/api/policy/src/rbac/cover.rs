@@ -74,7 +74,7 @@ fn covers_whole(owned: &PolicyRule, rule: &PolicyRule) -> bool {
         let held: BTreeSet<&str> = held.iter().map(String::as_str).collect();
         held.contains(ALL) || requested.iter().all(|value| held.contains(value.as_str()))
     };
-    // Unlike in the other lists, `*` is no wildcard among names.
+    // Unlike in the other lists, `*` is not a wildcard among names.
     let names: BTreeSet<&String> = list(&owned.resource_names).iter().collect();
     let requested_names = list(&rule.resource_names);
     within(&owned.verbs, &rule.verbs)

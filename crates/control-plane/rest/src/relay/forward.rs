@@ -20,11 +20,11 @@ use crate::reverse_proxy;
 /// The maximum number of attempts for a read whose replica disconnects before responding.
 const READ_ATTEMPTS: usize = 3;
 
-/// Forwards a request. With `takes_over`, the replica only begins the watch, and this gateway continues it.
+/// Forwards a request. With `continues_watch`, the replica only begins the watch, and this gateway continues it.
 pub async fn forward_request(
     replicas: &dyn Replicas,
     mut request: Request,
-    takes_over: bool,
+    continues_watch: bool,
 ) -> Result<Response, Status> {
     METRICS.gateway_forwarded_total.inc();
     let extensions = request.extensions_mut();
@@ -33,7 +33,7 @@ pub async fn forward_request(
         peer: extensions
             .remove::<ConnectInfo<SocketAddr>>()
             .map(|info| info.0),
-        continues_watch: takes_over,
+        continues_watch,
     };
     let upgraded = extensions.remove::<hyper::upgrade::OnUpgrade>();
     let outgoing = upstream_request(request);

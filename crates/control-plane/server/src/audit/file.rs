@@ -67,7 +67,7 @@ impl LogFile {
 
     fn rotate(&self) -> Result<()> {
         let now_ms = self.clock.unix_ms();
-        let (stem, suffix) = self.parts();
+        let (stem, suffix) = self.stem_and_suffix();
         let stamp = time::rfc3339_micro(now_ms).replace(':', "-");
         // Milliseconds suffice: the last three digits are always zero.
         let stamp = stamp.trim_end_matches('Z');
@@ -90,7 +90,8 @@ impl LogFile {
         Ok(())
     }
 
-    fn parts(&self) -> (String, String) {
+    /// The file name's stem, and its extension including the dot.
+    fn stem_and_suffix(&self) -> (String, String) {
         let stem = self.path.file_stem().unwrap_or_default();
         let suffix = match self.path.extension().filter(|it| !it.is_empty()) {
             Some(extension) => format!(".{}", extension.display()),
@@ -101,7 +102,7 @@ impl LogFile {
 
     /// The rotated files, with their times.
     fn backups(&self) -> Vec<(u64, PathBuf)> {
-        let (stem, suffix) = self.parts();
+        let (stem, suffix) = self.stem_and_suffix();
         let folder = self.path.parent().filter(|it| !it.as_os_str().is_empty());
         let entries = fs::read_dir(folder.unwrap_or(Path::new(".")));
         let entries = entries.into_iter().flatten().flatten();

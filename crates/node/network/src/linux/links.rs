@@ -71,7 +71,7 @@ pub async fn join_bridge(handle: &Handle, link: &str, bridge: &str, group: u32) 
     check(handle.link().set_port(hairpin).execute().await, &[], what)
 }
 
-/// Deletes a link; an absent one is no error.
+/// Deletes a link; an absent one is not an error.
 pub async fn delete(handle: &Handle, name: &str) -> Result<()> {
     match index_of(handle, name).await? {
         Some(index) => {

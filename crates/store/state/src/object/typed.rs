@@ -10,7 +10,7 @@ use std::sync::{Arc, Weak};
 
 use parking_lot::{Mutex, RwLock};
 
-/// Most namespaced objects that keep typed values. The oldest values are dropped first, and decoded again if needed.
+/// The maximum number of namespaced objects with cached values. The oldest values are dropped first, and decoded again if needed.
 const MAX_CACHED: usize = 1 << 14;
 
 /// Typed values of one revision of one object.
@@ -24,7 +24,7 @@ impl TypedValues {
         find(&self.0.read())
     }
 
-    /// Keeps a value, unless another reader has been faster. Returns the value that is kept.
+    /// Caches a value, unless another reader has just done so. Returns the cached value.
     pub(super) fn keep<T: Send + Sync + 'static>(
         self: &Arc<Self>,
         fresh: Arc<T>,

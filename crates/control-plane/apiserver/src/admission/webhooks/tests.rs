@@ -54,11 +54,17 @@ async fn configure(server: &ApiServer, resource: &str, name: &str, hooks: Vec<Va
 }
 
 async fn validating(server: &ApiServer, hooks: Vec<Value>) {
-    configure(server, "validatingwebhookconfigurations", "judges", hooks).await;
+    configure(
+        server,
+        "validatingwebhookconfigurations",
+        "validating",
+        hooks,
+    )
+    .await;
 }
 
 async fn mutating(server: &ApiServer, hooks: Vec<Value>) {
-    configure(server, "mutatingwebhookconfigurations", "changers", hooks).await;
+    configure(server, "mutatingwebhookconfigurations", "mutating", hooks).await;
 }
 
 async fn try_create(
@@ -196,7 +202,7 @@ async fn call_errors_follow_failure_policy() {
     let extension = Extension::start(&[NAME], |path, review| match path {
         "/hangs" => Reply::Never,
         "/giant" => Reply::Bytes(limits::WEBHOOK_REPLY_BYTES + 1),
-        "/stranger" => Reply::Json(json!({
+        "/wrong-uid" => Reply::Json(json!({
             "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview",
             "response": {"uid": "other", "allowed": true},
         })),
@@ -207,7 +213,7 @@ async fn call_errors_follow_failure_policy() {
         ("/hangs", "context deadline exceeded"),
         ("/giant", "the response is larger than"),
         (
-            "/stranger",
+            "/wrong-uid",
             "received invalid webhook response: expected response.uid=",
         ),
         (
@@ -394,7 +400,7 @@ async fn webhook_configurations_are_exempt_from_webhooks() {
         .await
         .expect_err("denied");
     let resource = "validatingwebhookconfigurations.admissionregistration.k8s.io";
-    let target = object(resource, "", "judges");
+    let target = object(resource, "", "validating");
     let deleted = server
         .delete(&admin(), &target, &DeleteOptions::default())
         .await;

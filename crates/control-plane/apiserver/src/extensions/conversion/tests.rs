@@ -13,7 +13,7 @@ use crate::testing::{admin, define};
 
 const NAME: &str = "hook.default.svc";
 
-/// A kind with two versions: the first has one field for what are two fields in the second.
+/// A kind with two versions: v1 has `name`, which v2 splits into `first` and `last`.
 fn definition(extension: &Extension) -> Value {
     let version = |name: &str, is_stored: bool, fields: Value| {
         json!({"name": name, "served": true, "storage": is_stored, "schema": {

@@ -91,11 +91,11 @@ impl Reconciler<'_> {
             }
             let new_available = pair.new.as_ref().is_some_and(|pod| self.is_available(pod));
             let old_available = pair.old.as_ref().is_some_and(|pod| self.is_available(pod));
-            let counts = match pair.old {
+            let is_available = match pair.old {
                 Some(_) => old_available,
                 None => new_available,
             };
-            available += i32::from(counts);
+            available += i32::from(is_available);
             match (pair.new, pair.old) {
                 (_, None) => {}
                 (None, Some(old)) if !self.should_run(&node) => unwanted.push((old, old_available)),

@@ -15,7 +15,7 @@ use crate::framework::view::{Stored, to_ms};
 
 /// `--horizontal-pod-autoscaler-cpu-initialization-period`.
 const CPU_INITIALIZATION_MS: u64 = 300_000;
-/// `--horizontal-pod-autoscaler-initial_keys-readiness-delay`.
+/// `--horizontal-pod-autoscaler-initial-readiness-delay`.
 const READINESS_DELAY_MS: u64 = 30_000;
 
 /// One pod's value of a metric.
