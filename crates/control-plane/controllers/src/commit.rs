@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 pub use failure::REPLICA_FAILURE;
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_base::limits;
-use kontiki_base::status::Status;
+use kontiki_base::status::{Reason, Status};
 use kontiki_kinds::Kinds;
 use kontiki_registry::Component;
 use kontiki_state::{Key, Op};
@@ -104,7 +104,7 @@ struct Commit<'a> {
     written: BTreeSet<Key>,
     /// The first rejected create that has a report, and the reason.
     first_failure: Option<(CreateReport, String)>,
-    /// Whether an update or delete was rejected.
+    /// Whether an update or delete was rejected, or a name was taken.
     change_rejected: bool,
 }
 
@@ -130,6 +130,11 @@ impl Commit<'_> {
                 Ok(_) => {
                     self.component.charges = charges;
                     self.result.is_truncated = true;
+                }
+                // Like a conflict, this is a lost race and nothing to report to users.
+                Err(status) if status.reason == Reason::AlreadyExists => {
+                    self.change_rejected = true;
+                    self.reject(status, None);
                 }
                 Err(status) => {
                     self.change_rejected |= !is_create;
