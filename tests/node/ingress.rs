@@ -300,7 +300,10 @@ async fn check_gateway_api(kubectl: &Kubectl, http: SocketAddr) {
     assert!(all_true, "{conditions}");
     let wrong = GATEWAY.replace("/shop", "shop");
     let rejected = kubectl.apply(&wrong).await.unwrap_err().to_string();
-    assert!(rejected.contains("the path must begin with /"), "{rejected}");
+    assert!(
+        rejected.contains("the path must begin with /"),
+        "{rejected}"
+    );
     let explained = kubectl
         .run(&["explain", "httproute.spec.rules.filters.urlRewrite"])
         .await

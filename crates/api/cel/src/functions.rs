@@ -77,4 +77,3 @@ pub(super) fn run<'a>(call: &Call, arguments: &[Value<'a>], budget: &mut Budget)
     };
     (overload.run)(arguments, &mut context)
 }
-

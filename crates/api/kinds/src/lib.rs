@@ -36,4 +36,3 @@ mod validation;
 
 pub use built_in::{KINDS, by_gvk, by_path, by_resource};
 pub use served::Kinds;
-

@@ -9,4 +9,3 @@ pub mod node_restriction;
 pub mod pod_security;
 pub mod quota;
 pub mod rbac;
-

@@ -50,4 +50,3 @@ pub enum MoveError {
     #[error("{0}")]
     Failed(String),
 }
-

@@ -87,4 +87,3 @@ impl Tunnel {
         delete(handle, &self.name).await
     }
 }
-
