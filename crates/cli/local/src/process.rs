@@ -225,14 +225,17 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let layout = Layout::new(dir.path());
         // A shell that runs a script named `server` has the command line of a replica.
-        fs::write(dir.path().join("server"), "read -r line").unwrap();
+        fs::write(dir.path().join("server"), "echo; read -r line").unwrap();
         let mut child = Command::new("sh")
             .current_dir(dir.path())
             .args(["server", "--config"])
             .arg(layout.config("server-1"))
             .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
             .spawn()
             .unwrap();
+        // `spawn` can return before the kernel has set the command line, so wait for the script's first output.
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         let process = Process::new(&layout, "server-1");
         assert_eq!(process.pid(), None);
         Process::adopt_orphans(&layout).unwrap();
