@@ -35,7 +35,7 @@ pub struct WatchSegment {
 }
 
 impl WatchSegment {
-    pub fn from(after: u64) -> Self {
+    pub fn starting_after(after: u64) -> Self {
         Self {
             after,
             to: after,

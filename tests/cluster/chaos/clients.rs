@@ -199,7 +199,7 @@ async fn watch(replicas: ReplicaClients, recorder: Arc<Recorder>) {
         let mut now = match segment.take() {
             Some(segment) => segment,
             None => match list_revision(client).await {
-                Some(from) => WatchSegment::from(from),
+                Some(from) => WatchSegment::starting_after(from),
                 None => continue,
             },
         };

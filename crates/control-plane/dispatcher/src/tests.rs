@@ -9,6 +9,7 @@ use futures::future::{BoxFuture, ready};
 use futures::{StreamExt, stream};
 use kontiki_apiserver::{LogRequest, NodeLiveness, NodeTunnel};
 use kontiki_base::limits::OBJECT_BYTES;
+use kontiki_base::resources::{EVENTS, PODS};
 use kontiki_base::status::Status;
 use kontiki_proto::node::session_request::Message as ToServer;
 use kontiki_proto::node::session_response::Message as ToAgent;
@@ -217,7 +218,7 @@ async fn statuses_are_retried_but_never_applied_to_other_pods() {
     let pod = cluster.pod("web");
     let mut labelled = pod.value();
     labelled["metadata"]["labels"] = json!({"by": "someone"});
-    *cluster.conflicting_op.lock() = Some(update_op(kind("pods"), pod.revision, labelled));
+    *cluster.conflicting_op.lock() = Some(update_op(kind(PODS), pod.revision, labelled));
     cluster.errors.lock().push_back(ProposeError::NoLeader);
     agent.report(status("web", "Running", false)).await;
     assert_eq!(next_ack(&mut agent).await, 1);
@@ -250,7 +251,7 @@ async fn oversized_status_does_not_block_other_pods() {
     assert_eq!(web.header.field("status.phase"), Some("Running"));
 }
 
-/// Rejects the first write of the pod `web`.
+/// Rejects the first write of an object named `web`.
 #[derive(Default)]
 struct RejectOnce(AtomicBool);
 
@@ -279,6 +280,17 @@ impl Admission for RejectOnce {
         }
         Box::pin(ready(Ok(())))
     }
+}
+
+#[tokio::test]
+async fn rejected_node_does_not_turn_away_other_agents() {
+    let dispatcher = TestCluster::new().replica(1);
+    let admission = Arc::new(RejectOnce::default());
+    let mut rejected = Agent::connect(&dispatcher, "web", "web", "", admission).await;
+    let mut other = Agent::hello(&dispatcher, "n2", "n2").await;
+    let error = rejected.next().await.unwrap_err();
+    assert_eq!(error.code(), Code::FailedPrecondition);
+    assert!(matches!(other.next().await, Ok(ToAgent::Welcome(_))));
 }
 
 #[tokio::test]
@@ -366,7 +378,7 @@ async fn events_are_stored_in_the_involved_objects_namespace() {
     agent.report(batch).await;
     assert_eq!(next_ack(&mut agent).await, 1);
     let snapshot = cluster.store.snapshot();
-    let events: Vec<_> = snapshot.list("events", None, None).collect();
+    let events: Vec<_> = snapshot.list(EVENTS, None, None).collect();
     assert_eq!(events.len(), 1);
     assert!(events[0].key.name.starts_with("web."));
     assert_eq!(events[0].value()["source"]["host"], "n1");

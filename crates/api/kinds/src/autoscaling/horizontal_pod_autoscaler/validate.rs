@@ -350,6 +350,9 @@ mod tests {
              "spec.scaleTargetRef.apiVersion: Invalid value: \"v1\": apiVersion must specify API \
               group"),
             ("/scaleTargetRef/kind", json!(""), "spec.scaleTargetRef.kind: Required value"),
+            ("/metrics/0", json!({"type": "Object", "object": {"describedObject": {"kind": "Service", "name": ""},
+                "metric": {"name": "rps"}, "target": {"type": "Value", "value": "1"}}}),
+             "spec.metrics[0].object.describedObject.name: Required value"),
             ("/metrics/0/type", json!("Pods"),
              "spec.metrics[0].pods: Required value: must populate information for the given \
               metric source"),
