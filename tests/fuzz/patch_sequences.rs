@@ -7,6 +7,7 @@ use kontiki_apimachinery::size::Size;
 use kontiki_apiserver::testing::{self, admin};
 use kontiki_apiserver::{ApiServer, Body, PatchType, Target, WriteOptions};
 use kontiki_base::limits::{NESTING_DEPTH, OBJECT_BYTES, PATCH_OPS};
+use kontiki_base::resources::ResourceId;
 use serde_json::{Value, json};
 
 use crate::driver::{fuzz, on_small_stack, steps};
@@ -70,7 +71,12 @@ async fn object(server: &ApiServer) -> Target {
     });
     testing::define(server, definition).await;
     let kinds = server.kinds();
-    let things = Target::collection(kinds.by_resource("things.example.com").unwrap(), "default");
+    let things = Target::collection(
+        kinds
+            .by_resource(&ResourceId::new("things.example.com"))
+            .unwrap(),
+        "default",
+    );
     let thing = json!({"metadata": {"name": "a"}, "spec": {"x": "text".repeat(256), "list": [0]}});
     let (context, options) = (admin(), WriteOptions::default());
     let created = server.create(&context, &things, thing.into(), &options);

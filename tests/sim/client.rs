@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_base::resources::ResourceId;
 use kontiki_replication::{Lane, Leadership, ProposeError};
 use kontiki_state::{
     Header, Key, Object, Op, OpResult, Precondition, Proposal, Revision, Snapshot,
@@ -36,8 +37,12 @@ pub async fn work(world: Arc<World>, client: u64, until: Instant) {
         let replica = world.any_replica();
         let key = match world.below(8) {
             // A key that transactions write too.
-            0 => Key::new(RESOURCE, "pairs", "left"),
-            _ => Key::new(RESOURCE, "default", format!("key-{}", world.below(KEYS))),
+            0 => Key::new(ResourceId::new(RESOURCE), "pairs", "left"),
+            _ => Key::new(
+                ResourceId::new(RESOURCE),
+                "default",
+                format!("key-{}", world.below(KEYS)),
+            ),
         };
         n += 1;
         match world.below(12) {
@@ -208,7 +213,7 @@ async fn transact(world: &World, replica: Id, unique: String) {
     };
     let snapshot = store.snapshot();
     let targets = ["left", "right"].map(|name| {
-        let key = Key::new(RESOURCE, "pairs", name);
+        let key = Key::new(ResourceId::new(RESOURCE), "pairs", name);
         let content = format!("{unique}-{name}");
         let (op, expected) = match snapshot.get(&key) {
             Some(object) => (
@@ -302,7 +307,7 @@ pub async fn write_as_leader(world: Arc<World>, replica: Id, until: Instant) {
         pause(&world, 600).await;
         n += 1;
         let unique = format!("term-{term}-{replica}-{n}");
-        let key = Key::new(RESOURCE, "duties", unique.as_str());
+        let key = Key::new(ResourceId::new(RESOURCE), "duties", unique.as_str());
         let proposal = Proposal::batch(vec![create(key.clone(), &unique)]).fenced(term);
         let invoked_at = world.history().tick();
         let response = propose(&world, world.leader().unwrap_or(replica), proposal).await;
@@ -353,19 +358,20 @@ pub async fn watch(world: Arc<World>, until: Instant) {
         } else {
             from
         };
-        let (to, events) = match store.events_since(RESOURCE, resume_from, WATCH_BATCH) {
-            Ok(events) => {
-                let events: Vec<_> = events.iter().map(|event| event.revision).collect();
-                let last = events.last().filter(|_| events.len() == WATCH_BATCH);
-                (last.copied().unwrap_or(store.revision()), events)
-            }
-            Err(_) if world.has(Bug::WatchIgnoresLostHistory) => (store.revision(), Vec::new()),
-            // The revision has been compacted, so the client starts over.
-            Err(_) => {
-                after = None;
-                continue;
-            }
-        };
+        let (to, events) =
+            match store.events_since(&ResourceId::new(RESOURCE), resume_from, WATCH_BATCH) {
+                Ok(events) => {
+                    let events: Vec<_> = events.iter().map(|event| event.revision).collect();
+                    let last = events.last().filter(|_| events.len() == WATCH_BATCH);
+                    (last.copied().unwrap_or(store.revision()), events)
+                }
+                Err(_) if world.has(Bug::WatchIgnoresLostHistory) => (store.revision(), Vec::new()),
+                // The revision has been compacted, so the client starts over.
+                Err(_) => {
+                    after = None;
+                    continue;
+                }
+            };
         let batch = WatchBatch {
             after: from,
             to,
@@ -386,7 +392,7 @@ pub async fn list(world: Arc<World>, until: Instant) {
         let first = store.snapshot();
         let page = |snapshot: &Snapshot, second: bool| -> BTreeMap<Key, Revision> {
             snapshot
-                .list(RESOURCE, None, None)
+                .list(&ResourceId::new(RESOURCE), None, None)
                 .filter(|object| (&*object.key.namespace > "default") == second)
                 .map(|object| (object.key.clone(), object.revision))
                 .collect()

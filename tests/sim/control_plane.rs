@@ -16,7 +16,7 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::clock::Clock;
-use kontiki_base::resources::{REPLICA_SETS, STATEFUL_SETS};
+use kontiki_base::resources::{self, NAMESPACES, PODS, REPLICA_SETS, ResourceId, STATEFUL_SETS};
 use kontiki_controllers::Write;
 use kontiki_controllers::commit::commit;
 use kontiki_kinds::Kinds;
@@ -122,7 +122,7 @@ fn template(app: &str) -> Value {
 
 fn create(resource: &str, object: Value) -> Write {
     Write::Create {
-        resource: resource.into(),
+        resource: ResourceId::new(resource),
         object,
         report: None,
         ownership: kontiki_registry::Ownership::AllFields,
@@ -164,7 +164,7 @@ async fn user(world: Arc<World>, until: Instant) {
     // The namespace must exist first.
     write_with_retries(&world, |snapshot| {
         let namespace = json!({"metadata": {"name": "default"}});
-        match snapshot.find("namespaces", "", "default") {
+        match snapshot.find(NAMESPACES, "", "default") {
             None => vec![create("namespaces", namespace)],
             Some(_) => Vec::new(),
         }
@@ -206,7 +206,7 @@ fn scale(snapshot: &Snapshot, replicas: u64) -> Vec<Write> {
 
 fn delete(snapshot: &Snapshot, nth: usize) -> Vec<Write> {
     let pod = snapshot
-        .list("pods", None, None)
+        .list(PODS, None, None)
         .filter(|pod| !pod.header.deleting)
         .nth(nth);
     let deleted = pod.map(|pod| Write::Delete {
@@ -236,7 +236,7 @@ pub fn has_converged(world: &World) -> bool {
     let Some(snapshot) = any_snapshot(world) else {
         return false;
     };
-    let pods = snapshot.list("pods", None, None);
+    let pods = snapshot.list(PODS, None, None);
     let pods: Vec<_> = pods.filter(|pod| !is_terminal(pod)).collect();
     let runs = |pod: &&Arc<Object>| {
         pod.header.field("status.phase") == Some("Running") && !pod.header.deleting
@@ -248,7 +248,7 @@ pub fn has_converged(world: &World) -> bool {
     pods.len() == 6
         && pods.iter().filter(runs).count() == 6
         && n_running(world) == 6
-        && !snapshot.list("nodes", None, None).any(is_tainted)
+        && !snapshot.list(resources::NODES, None, None).any(is_tainted)
 }
 
 /// The number of running containers on all nodes.
@@ -261,8 +261,8 @@ fn n_running(world: &World) -> usize {
 pub fn describe(world: &World) -> String {
     let snapshot = any_snapshot(world);
     let objects = snapshot.iter().flat_map(|snapshot| {
-        let pods = snapshot.list("pods", None, None);
-        pods.chain(snapshot.list("nodes", None, None))
+        let pods = snapshot.list(PODS, None, None);
+        pods.chain(snapshot.list(resources::NODES, None, None))
     });
     let objects: Vec<String> = objects.map(|object| object.value().to_string()).collect();
     let n_running = n_running(world);

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
+use kontiki_base::resources::PODS;
 use kontiki_state::{EventKind, Key, Revision};
 
 use crate::invariants::agreement;
@@ -190,7 +191,7 @@ impl History {
     /// Each change of a pod, with the name of its node, which is empty if the pod is unbound.
     pub fn placements(&self) -> impl Iterator<Item = (Revision, &Change, String)> {
         let changes = self.order.iter();
-        let pods = changes.filter(|(_, change)| &*change.key.resource == "pods");
+        let pods = changes.filter(|(_, change)| change.key.resource == PODS);
         pods.map(|(revision, pod)| {
             let value: serde_json::Value = serde_json::from_str(&pod.content).unwrap();
             let node = value["spec"]["nodeName"].as_str().unwrap_or_default();
@@ -220,7 +221,7 @@ impl History {
 
 /// The unique content of a client's object, or the whole JSON of any other object.
 pub fn content(key: &Key, bytes: &[u8]) -> String {
-    if &*key.resource != RESOURCE {
+    if key.resource.as_str() != RESOURCE {
         return String::from_utf8_lossy(bytes).into_owned();
     }
     let value: serde_json::Value = serde_json::from_slice(bytes).unwrap();

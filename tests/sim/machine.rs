@@ -29,13 +29,13 @@ pub fn record_applied(
     if world.below(VALIDATE_ONE_IN) == 0 {
         store.validate().unwrap();
     }
-    let touched: BTreeSet<&str> = batch
+    let touched: BTreeSet<_> = batch
         .iter()
         .flat_map(|applied| {
             let written = applied.puts.iter().map(|it| &it.key);
             written.chain(&applied.deletes)
         })
-        .map(|key| &*key.resource)
+        .map(|key| &key.resource)
         .collect();
     let events: Vec<_> = touched
         .into_iter()

@@ -9,6 +9,7 @@ use futures::StreamExt as _;
 use kontiki_agent::hollow::{self, Host, Unconnected};
 use kontiki_agent::{AgentConfig, Assignments, Capacity, TlsConfig};
 use kontiki_base::random::SeededRandom;
+use kontiki_base::resources::PODS;
 use kontiki_dispatcher::SessionResponses;
 use kontiki_proto::node::session_request::Message as Request;
 use kontiki_proto::node::session_response::Message as Response;
@@ -111,7 +112,7 @@ fn observe(runtime: &Fake, world: &Arc<World>) {
                 EventKind::Started => {
                     let (namespace, name) = (label(labels::POD_NAMESPACE), label(labels::POD_NAME));
                     let container = Container {
-                        pod: Key::new("pods", namespace, name),
+                        pod: Key::new(PODS, namespace, name),
                         uid: label(labels::POD_UID),
                         started_at: now,
                         ended_at: None,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_base::resources::PODS;
 use tokio::time::Instant;
 
 use super::{NODES, any_snapshot, describe, is_terminal};
@@ -29,7 +30,7 @@ pub async fn lose_node(world: &Arc<World>) {
     world.node_faults.lock().insert(name, node_fault);
     world.replace_leader().await;
     let is_evicted = || {
-        let pods = any_snapshot(world).map(|now| now.by_field("pods", "spec.nodeName", name));
+        let pods = any_snapshot(world).map(|now| now.by_field(PODS, "spec.nodeName", name));
         pods.is_some_and(|pods| {
             pods.iter()
                 .all(|pod| pod.header.deleting || is_terminal(pod))

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kontiki_base::resources::NODES;
 use kontiki_state::EventKind;
 use serde_json::Value;
 
@@ -16,7 +17,7 @@ const APPLY_DELAY: Duration = Duration::from_secs(5);
 pub fn check(history: &History) {
     let mut ready: BTreeMap<&str, String> = BTreeMap::new();
     for (revision, node) in &history.order {
-        if &*node.key.resource != "nodes" || node.kind == EventKind::Deleted {
+        if node.key.resource != NODES || node.kind == EventKind::Deleted {
             continue;
         }
         let name = &*node.key.name;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_base::resources::ResourceId;
 use kontiki_state::{Key, OpResult, Proposal};
 use tokio::time::Instant;
 
@@ -53,7 +54,7 @@ impl World {
 
 /// Whether a write is acknowledged.
 async fn write(world: Arc<World>, replica: Id, unique: String) -> bool {
-    let key = Key::new(RESOURCE, "default", unique.as_str());
+    let key = Key::new(ResourceId::new(RESOURCE), "default", unique.as_str());
     let proposal = Proposal::batch(vec![create(key, &unique)]);
     match propose(&world, replica, proposal).await {
         ProposeResult::Applied(results) => results.iter().all(OpResult::is_done),

@@ -1,12 +1,13 @@
 //! The building blocks of the Kubernetes API, named after upstream's `k8s.io/apimachinery`.
 //!
-//! - Values: [`quantity`], [`time`], [`ip`], [`semver`], [`pattern`], [`selector`], [`label_selector`].
+//! - Values: [`quantity`], [`time`], [`ip`], [`cluster_network`], [`semver`], [`pattern`], [`selector`], [`label_selector`].
 //! - Objects of any kind: [`meta`], [`json`], [`schema`], [`protobuf`], [`size`].
 //! - Validation: [`field_error`], [`field_path`], [`names`], [`conditions`].
 //! - Rules that several components share: [`pod`], [`scheduling`], [`volumes`], [`network_policy`], [`request_info`].
 //!
 //! Not here: defaulting and validation of individual kinds (`kontiki-kinds`), I/O, clocks, the store.
 
+pub mod cluster_network;
 pub mod conditions;
 pub mod field_error;
 pub mod field_path;

@@ -4,10 +4,11 @@
 use std::net::Ipv4Addr;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kontiki_base::resources::ResourceId;
 use serde::{Deserialize, Serialize};
 
 /// The resource id under which the dispatcher sends them.
-pub const RESOURCE: &str = "networkpolicies.networking.k8s.io";
+pub const RESOURCE: &ResourceId = kontiki_base::resources::NETWORK_POLICIES;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Policy {

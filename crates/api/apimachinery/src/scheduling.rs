@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{
     NodeSelectorRequirement, NodeSelectorTerm, Pod, Taint, Toleration,
 };
+use kontiki_base::resources::ResourceId;
 
 /// The id under which a node receives its own labels and taints, as a Node object without other fields.
-pub const OWN_NODE_RESOURCE: &str = "nodes.own";
+pub const OWN_NODE_RESOURCE: &ResourceId = kontiki_base::resources::OWN_NODE;
 
 /// Whether `toleration` covers `taint`, as `v1helper.Toleration.ToleratesTaint`.
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {

@@ -3,6 +3,7 @@
 //! To add a kind, add a file to the folder of its API group and a line to [`KINDS`]. Routes, discovery, key prefixes, tables and
 //! OpenAPI are derived from the list.
 
+use kontiki_base::resources::ResourceId;
 use kontiki_scheme::kind::Kind;
 
 use crate::admissionregistration::{
@@ -112,10 +113,9 @@ pub fn stored() -> impl Iterator<Item = &'static Kind> {
     KINDS.iter().copied().filter(|kind| kind.is_stored())
 }
 
-/// The stored kind of a resource id such as `pods` or `deployments.apps`.
-pub fn by_resource(id: &str) -> Option<&'static Kind> {
-    let (plural, group) = id.split_once('.').unwrap_or((id, ""));
-    stored().find(|kind| kind.plural() == plural && kind.group() == group)
+/// The stored kind of a resource.
+pub fn by_resource(id: &ResourceId) -> Option<&'static Kind> {
+    stored().find(|kind| kind.resource() == id)
 }
 
 /// The kind for the group, version and resource of a request path.
@@ -164,19 +164,14 @@ mod tests {
     #[test]
     fn resource_constants_name_built_in_kinds() {
         // Gateway API kinds are CustomResourceDefinitions, and `.internal` resources are not served.
-        let is_built_in = |name: &&str| {
-            !name.ends_with(".gateway.networking.k8s.io") && !name.ends_with(".internal")
-        };
+        let is_built_in = |name: &&str| !name.ends_with(".gateway.networking.k8s.io");
         let source = include_str!("../../../base/src/resources.rs");
-        let names: Vec<&str> = source
-            .split('"')
-            .skip(1)
-            .step_by(2)
-            .filter(is_built_in)
-            .collect();
-        assert!(names.contains(&kontiki_base::resources::PODS));
-        for name in names {
-            assert_eq!(by_resource(name).map(|kind| &**kind.resource()), Some(name));
+        let (_, table) = source.split_once("CONFIG_MAPS").unwrap();
+        let (table, _) = table.split_once("CLUSTER_IP_CLAIMS").unwrap();
+        let names: Vec<&str> = table.split('"').skip(1).step_by(2).collect();
+        assert!(names.contains(&"pods"));
+        for name in names.into_iter().filter(is_built_in) {
+            assert!(by_resource(&ResourceId::new(name)).is_some(), "{name}");
         }
     }
 
@@ -191,7 +186,9 @@ mod tests {
             ),
         ] {
             let mut object = json!({"metadata": {"name": "x"}, "status": {"replicas": 9}});
-            by_resource(resource).unwrap().prepare_create(&mut object);
+            by_resource(&ResourceId::new(resource))
+                .unwrap()
+                .prepare_create(&mut object);
             assert_eq!(object["status"], status, "{resource}");
         }
     }
@@ -206,7 +203,7 @@ mod tests {
             ("pods", json!({"spec": spec}), "/spec"),
             ("jobs.batch", job, "/spec/template/spec"),
         ] {
-            let kind = by_resource(resource).unwrap();
+            let kind = by_resource(&ResourceId::new(resource)).unwrap();
             let old = crate::testing::created(kind, &object);
             let mut new = old.clone();
             kontiki_apimachinery::schema::check(kind.schema(), &mut new).unwrap();

@@ -7,6 +7,7 @@ use std::collections::HashMap;
 use std::fmt;
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use kontiki_scheme::custom::{CustomKinds, kinds_from_crd, versions};
 use kontiki_scheme::kind::Kind;
 use serde_json::Value;
@@ -24,7 +25,7 @@ struct CustomIndex {
     /// In discovery order.
     served: Vec<Kind>,
     /// The stored kind of each resource, served or not.
-    by_resource: HashMap<Arc<str>, Kind>,
+    by_resource: HashMap<ResourceId, Kind>,
     /// The compiled kinds and their revision, by the name of the definition.
     families: HashMap<Box<str>, (u64, Arc<CustomKinds>)>,
 }
@@ -81,8 +82,8 @@ impl Kinds {
             .chain(self.0.by_resource.values())
     }
 
-    /// The stored kind of a resource id such as `pods` or `deployments.apps`.
-    pub fn by_resource(&self, id: &str) -> Option<&Kind> {
+    /// The stored kind of a resource.
+    pub fn by_resource(&self, id: &ResourceId) -> Option<&Kind> {
         built_in::by_resource(id).or_else(|| self.0.by_resource.get(id))
     }
 
@@ -132,7 +133,7 @@ impl CustomIndex {
         });
         let by_resource = all()
             .filter_map(|family| family.stored.clone())
-            .map(|kind| (Arc::clone(kind.resource()), kind));
+            .map(|kind| (kind.resource().clone(), kind));
         Self {
             by_resource: by_resource.collect(),
             served,
@@ -192,7 +193,9 @@ mod tests {
         let v2 = both.by_path("x.example.com", "v2", "as").unwrap();
         assert!(!v2.is_stored() && v2.stored().version() == "v1");
         assert_eq!(
-            both.by_resource("as.x.example.com").unwrap().version(),
+            both.by_resource(&ResourceId::new("as.x.example.com"))
+                .unwrap()
+                .version(),
             "v1"
         );
 
@@ -204,7 +207,12 @@ mod tests {
         ]);
         assert!(same.is_same(&both));
         let one = both.with_definitions([("as.x.example.com", 3, unread)]);
-        assert!(!one.is_same(&both) && one.by_resource("bs.x.example.com").is_none());
+        assert!(
+            !one.is_same(&both)
+                && one
+                    .by_resource(&ResourceId::new("bs.x.example.com"))
+                    .is_none()
+        );
         let previous = both.by_path("x.example.com", "v1", "as").unwrap();
         assert!(
             one.by_path("x.example.com", "v1", "as")

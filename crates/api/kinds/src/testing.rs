@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_base::resources::ResourceId;
 use kontiki_scheme::admission::{AdmissionContext, ObjectReader, Requester};
 use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
@@ -113,17 +114,17 @@ impl FakeObjects {
 }
 
 impl ObjectReader for FakeObjects {
-    fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
+    fn get(&self, resource: &ResourceId, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.list(resource).into_iter().find(|object| {
             let meta = kontiki_apimachinery::meta::Meta::new(object);
             meta.name() == name && meta.namespace() == namespace
         })
     }
 
-    fn list(&self, resource: &str) -> Vec<Arc<Value>> {
+    fn list(&self, resource: &ResourceId) -> Vec<Arc<Value>> {
         self.0
             .iter()
-            .filter(|(candidate, _)| *candidate == resource)
+            .filter(|(candidate, _)| *candidate == resource.as_str())
             .flat_map(|(_, list)| list.clone())
             .collect()
     }

@@ -95,6 +95,7 @@ pub fn invalid_row(kind: &Kind) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::{ResourceId, SERVICES};
     use serde_json::json;
 
     use crate::by_resource;
@@ -115,7 +116,7 @@ mod tests {
                 "[]",
             ),
         ] {
-            let kind = by_resource(resource).unwrap();
+            let kind = by_resource(&ResourceId::new(resource)).unwrap();
             let valid = created(kind, &object);
             let broken = with(&valid, pointer, &json!(7));
             let expected =
@@ -136,7 +137,7 @@ mod tests {
 
     #[test]
     fn row_of_undecodable_object_is_marked_invalid() {
-        let kind = by_resource("services").unwrap();
+        let kind = by_resource(SERVICES).unwrap();
         let cells = kind.row(
             &json!({"metadata": {"name": "web"}, "spec": {"ports": 7}}),
             0,

@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, ResourceQuota, Serv
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, SERVICES};
+use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, ResourceId, SERVICES};
 pub use names::{counted_resources, matching_names};
 use serde_json::Value;
 pub use usage::{is_charged, require_constrained_resources};
@@ -24,10 +24,10 @@ pub enum Subject<'a> {
     Service(&'a Service),
     Claim(&'a PersistentVolumeClaim),
     /// An object of another resource, such as `jobs.batch`, for which quotas only count objects.
-    Other(&'a str),
+    Other(&'a ResourceId),
     /// A pod, Service or claim whose usage is unknown because it does not decode.
     Undecodable {
-        resource: &'a str,
+        resource: &'a ResourceId,
         error: &'a serde_json::Error,
     },
 }
@@ -37,24 +37,24 @@ pub enum OwnedSubject {
     Pod(Box<Pod>),
     Service(Box<Service>),
     Claim(Box<PersistentVolumeClaim>),
-    Other(String),
+    Other(ResourceId),
     Undecodable {
-        resource: String,
+        resource: ResourceId,
         error: serde_json::Error,
     },
 }
 
 impl OwnedSubject {
     /// Decodes `object` as far as quotas need for its `resource`.
-    pub fn decode(resource: &str, object: &Value) -> Self {
+    pub fn decode(resource: &ResourceId, object: &Value) -> Self {
         let decoded = match resource {
             PODS => decode(Some(object)).map(Self::Pod),
             SERVICES => decode(Some(object)).map(Self::Service),
             PERSISTENT_VOLUME_CLAIMS => decode(Some(object)).map(Self::Claim),
-            other => Ok(Self::Other(other.to_owned())),
+            other => Ok(Self::Other(other.clone())),
         };
         decoded.unwrap_or_else(|error| Self::Undecodable {
-            resource: resource.to_owned(),
+            resource: resource.clone(),
             error,
         })
     }
@@ -83,7 +83,7 @@ impl Subject<'_> {
         }
     }
 
-    pub fn resource(&self) -> &str {
+    pub fn resource(&self) -> &ResourceId {
         match self {
             Self::Pod(_) => PODS,
             Self::Service(_) => SERVICES,

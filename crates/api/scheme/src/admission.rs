@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use serde_json::Value;
 
 use crate::kind::Subresource;
@@ -24,9 +25,9 @@ pub struct Requester<'a> {
 /// Read access to the stored objects at one revision.
 pub trait ObjectReader {
     /// One object of a resource such as `ingressclasses.networking.k8s.io`.
-    fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>>;
+    fn get(&self, resource: &ResourceId, namespace: &str, name: &str) -> Option<Arc<Value>>;
     /// All objects of a resource, in all namespaces. For resources with few objects only.
-    fn list(&self, resource: &str) -> Vec<Arc<Value>>;
+    fn list(&self, resource: &ResourceId) -> Vec<Arc<Value>>;
 }
 
 /// The context of an admission hook.

@@ -14,6 +14,7 @@ use kontiki_apimachinery::meta;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::schema::{self, Schema};
 use kontiki_apimachinery::size::{Budget, TooLarge};
+use kontiki_base::resources::ResourceId;
 use serde_json::{Value, json};
 
 use crate::kind::{Kind, Subresource};
@@ -48,7 +49,7 @@ use scale::ScalePaths;
 use structural::Structural;
 pub use validate::{MAX_STEPS, validate_value};
 
-pub const CRD_RESOURCE: &str = kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
+pub const CRD_RESOURCE: &ResourceId = kontiki_base::resources::CUSTOM_RESOURCE_DEFINITIONS;
 /// The finalizer that keeps a CRD until its custom resources are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 

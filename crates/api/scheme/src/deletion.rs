@@ -85,7 +85,7 @@ pub fn mark_deleted(kind: &Kind, object: &mut Value, grace_seconds: Option<i64>,
     if kind.has_generation() && generation > 0 {
         metadata_mut(object).insert("generation".into(), json!(generation + 1));
     }
-    if &**kind.resource() == NAMESPACES {
+    if kind.resource() == NAMESPACES {
         object["status"]["phase"] = json!("Terminating");
     }
 }

@@ -398,7 +398,7 @@ impl Kind {
     fn validate_new_metadata(&self, new: &Value) -> Vec<FieldError> {
         let mut errors = meta::validate(new, self.namespaced(), self.name_rule());
         // The cleanup finalizer of CRDs has no path.
-        if matches!(self, Self::BuiltIn(_)) && &**self.resource() != CRD_RESOURCE {
+        if matches!(self, Self::BuiltIn(_)) && self.resource() != CRD_RESOURCE {
             errors.extend(meta::validate_finalizer_domains(new));
         }
         errors

@@ -296,7 +296,10 @@ impl Response {
     /// The body as JSON, or the error of [`check`](Self::check).
     pub fn json(&self) -> Result<Value> {
         self.check()?;
-        Ok(serde_json::from_slice(&self.body).unwrap_or_default())
+        if self.body.is_empty() {
+            return Ok(Value::Null);
+        }
+        serde_json::from_slice(&self.body).context("the server's response is not JSON")
     }
 
     /// Like [`check`](Self::check) for a create, but an object that already exists counts as success.

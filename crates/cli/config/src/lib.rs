@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 pub use gateway::GatewayConfig;
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_base::resources::ResourceId;
 use kontiki_io::files;
 use kontiki_runtime::docker::DEFAULT_HOST;
 use kontiki_state::resource_set::ResourceSet;
@@ -285,33 +287,6 @@ fn one_line(text: &str) -> String {
     }
 }
 
-/// A network address and its prefix length.
-type Network<A> = (A, u8);
-
-/// Parses an IPv4 CIDR, optionally followed by a comma and an IPv6 CIDR.
-pub fn parse_cidrs(text: &str) -> Result<(Network<Ipv4Addr>, Option<Network<Ipv6Addr>>)> {
-    let (first, second) = match text.split_once(',') {
-        Some((first, second)) => (first, Some(second)),
-        None => (text, None),
-    };
-    let first = match network(first) {
-        Some((address, bits)) if (8..=28).contains(&bits) => (address, bits),
-        _ => bail!("`{first}` is not an IPv4 network such as 10.96.0.0/16 (prefix length 8 to 28)"),
-    };
-    let second = second.map(|text| match network(text) {
-        Some((address, bits)) if (40..=120).contains(&bits) => Ok((address, bits)),
-        _ => bail!(
-            "`{text}` is not an IPv6 network such as fd00:10:96::/112 (prefix length 40 to 120)"
-        ),
-    });
-    Ok((first, second.transpose()?))
-}
-
-fn network<A: std::str::FromStr>(text: &str) -> Option<Network<A>> {
-    let (address, bits) = text.trim().split_once('/')?;
-    Some((address.parse().ok()?, bits.parse().ok()?))
-}
-
 impl ServerConfig {
     /// Fills in derived defaults and validates the combination of settings.
     pub fn complete(mut self) -> Result<Self> {
@@ -324,14 +299,13 @@ impl ServerConfig {
         if self.advertise_peer.is_empty() {
             self.advertise_peer = reachable(self.peer_listen);
         }
-        let (_, pods) = parse_cidrs(&self.cluster_cidr)?;
-        let (_, services) = parse_cidrs(&self.service_cidr)?;
+        let (pods, services) = (self.pod_network()?.ipv6, self.service_network()?.ipv6);
         if pods.is_some() != services.is_some() {
             bail!(
                 "either both cluster-cidr and service-cidr must include an IPv6 network, or neither"
             );
         }
-        if pods.is_some_and(|(_, bits)| bits > 64) {
+        if pods.is_some_and(|network| network.prefix_len() > 64) {
             bail!(
                 "the IPv6 network in cluster-cidr must be a /64 or larger, because each node gets a /64"
             );
@@ -357,7 +331,7 @@ impl ServerConfig {
     pub fn encrypted_resources(&self) -> Result<ResourceSet> {
         let unknown = self.encryption_resources.iter().find(|name| {
             let core = !name.contains(['.', '*']);
-            core && kontiki_kinds::by_resource(name).is_none()
+            core && kontiki_kinds::by_resource(&ResourceId::new(name)).is_none()
         });
         if let Some(name) = unknown {
             bail!(
@@ -382,26 +356,20 @@ impl ServerConfig {
             .into()
     }
 
-    /// The cluster IP of `default/kubernetes`: the first address of the Service network.
-    pub fn kubernetes_service_ip(&self) -> String {
-        self.service_ip(1)
+    pub fn pod_network(&self) -> Result<ClusterNetwork> {
+        Ok(self.cluster_cidr.parse()?)
     }
 
-    /// The cluster IP of the DNS Service: by convention, the tenth address.
-    pub fn dns_service_ip(&self) -> String {
-        self.service_ip(10)
-    }
-
-    fn service_ip(&self, nth: u32) -> String {
-        let network = parse_cidrs(&self.service_cidr).map_or(0, |((ip, _), _)| u32::from(ip));
-        Ipv4Addr::from(network + nth).to_string()
+    pub fn service_network(&self) -> Result<ClusterNetwork> {
+        Ok(self.service_cidr.parse()?)
     }
 
     /// The host names and addresses for the server certificate.
     pub fn certificate_hosts(&self) -> Vec<String> {
         let mut hosts = self.hosts.clone();
         hosts.push(host_name());
-        hosts.push(self.kubernetes_service_ip());
+        let services = self.service_network();
+        hosts.extend(services.map(|services| services.kubernetes_ip().to_string()));
         let addresses = [Some(self.listen), self.shared_listen, self.pod_listen];
         let ips = addresses.into_iter().flatten().map(|address| address.ip());
         let ips = ips.filter(|ip| !ip.is_unspecified());

@@ -9,7 +9,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Result, bail};
 use ipnet::IpNet;
-use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig, parse_cidrs};
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
 use kontiki_consensus::{check_endpoint, check_host, check_ip};
 use kontiki_io::files;
 use kontiki_server::IDENTITY;
@@ -247,15 +248,8 @@ impl Findings {
 
     /// Checks one key by itself, and returns its networks: IPv4, then IPv6 if there is one.
     fn network(&mut self, key: &str, value: &str, own_addresses: &[IpAddr]) -> Vec<IpNet> {
-        let networks: Vec<IpNet> = match parse_cidrs(value) {
-            Ok(((v4, bits), v6)) => {
-                // `parse_cidrs` has checked the prefix lengths.
-                let v6 = v6.map(|(v6, bits)| IpNet::new_assert(v6.into(), bits));
-                [IpNet::new_assert(v4.into(), bits)]
-                    .into_iter()
-                    .chain(v6)
-                    .collect()
-            }
+        let networks: Vec<IpNet> = match value.parse::<ClusterNetwork>() {
+            Ok(network) => network.networks().collect(),
             Err(error) => {
                 self.add(key, value, &error.to_string());
                 return Vec::new();

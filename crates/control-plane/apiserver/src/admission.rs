@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
 use kontiki_state::Op;
 use serde::de::DeserializeOwned;
@@ -146,7 +147,7 @@ pub(crate) trait Plugin: Sync {
 
 impl Request<'_> {
     /// Whether the request's namespace contains any object of `resource`.
-    fn has_any_in_namespace(&self, resource: &str) -> bool {
+    fn has_any_in_namespace(&self, resource: &ResourceId) -> bool {
         let namespace = &self.target.namespace;
         let snapshot = self.server.store().snapshot();
         !namespace.is_empty()
@@ -159,7 +160,7 @@ impl Request<'_> {
     /// All objects of a resource in the request's namespace.
     fn all_in_namespace<T: DeserializeOwned + Send + Sync + 'static>(
         &self,
-        resource: &str,
+        resource: &ResourceId,
     ) -> Result<Vec<Arc<T>>, Status> {
         let snapshot = self.server.store().snapshot();
         snapshot

@@ -147,6 +147,7 @@ impl ApiServer {
         if context.authorized_verb.0 == Some(verb) {
             return Ok(());
         }
+        // An invalid selector narrows nothing here. The verb rejects it afterwards.
         let selector = field_selector.and_then(|text| FieldSelector::parse(text).ok());
         let selector = selector.unwrap_or_default();
         let mut attributes = Attributes::new(&context.user, verb, target);

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kontiki_base::resources::ResourceId;
 use kontiki_state::{Interest, Snapshot, Store, Subscription};
 use parking_lot::RwLock;
 
@@ -15,9 +16,9 @@ pub(crate) struct StoreCache<T> {
 }
 
 impl<T: Clone + Default> StoreCache<T> {
-    pub(crate) fn new(store: &Store, resources: &[&str]) -> Self {
+    pub(crate) fn new(store: &Store, resources: &[&ResourceId]) -> Self {
         let is_stale = Arc::new(AtomicBool::new(true));
-        let subscribe = |resource: &&str| {
+        let subscribe = |resource: &&ResourceId| {
             let is_stale = Arc::clone(&is_stale);
             let waker = Arc::new(move || is_stale.store(true, Ordering::Release));
             store.subscribe(&Interest::resource(*resource), waker)

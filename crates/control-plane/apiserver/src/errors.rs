@@ -183,7 +183,7 @@ pub(crate) fn definition_unavailable(found: &OpResult) -> Status {
 pub(crate) fn not_supported(kind: &Kind, verb: &str) -> Status {
     let message = format!(
         "{verb} is not supported on resources of kind {:?}",
-        &**kind.resource()
+        kind.resource()
     );
     Status::new(Reason::MethodNotAllowed, message).with_details(Details {
         group: kind.group().into(),

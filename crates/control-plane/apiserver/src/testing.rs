@@ -9,6 +9,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use kontiki_base::clock::ManualClock;
 use kontiki_base::random::SeededRandom;
+use kontiki_base::resources::ResourceId;
 use kontiki_kinds::built_in;
 use kontiki_registry::key_of;
 use kontiki_registry::testing::{create_op, update_op};
@@ -222,7 +223,7 @@ pub fn jane() -> Context {
 /// The target of a collection; `resource` as in `deployments.apps`.
 pub fn collection(resource: &str, namespace: &str) -> Target {
     Target::collection(
-        built_in::by_resource(resource).expect("a known resource"),
+        built_in::by_resource(&ResourceId::new(resource)).expect("a known resource"),
         namespace,
     )
 }

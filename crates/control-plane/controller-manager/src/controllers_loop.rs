@@ -13,7 +13,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
-use kontiki_base::resources::PODS;
+use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_controllers::commit::{Committed, commit};
 use kontiki_controllers::{
     CONTROLLERS, Plan, View, WorkKey, Write, map_object, maps_to_same_keys, served_kinds,
@@ -136,7 +136,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
 }
 
 /// The resources that controllers watch: those of all kinds, and the cluster's settings.
-fn watched_resources(kinds: &Kinds) -> Vec<Arc<str>> {
+fn watched_resources(kinds: &Kinds) -> Vec<ResourceId> {
     let stored = kinds.stored().map(|kind| kind.resource().clone());
     stored.chain([CONFIGURATION.into()]).collect()
 }
@@ -195,7 +195,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     /// Starts a relist of all objects. Large resources come last, so that the others don't have to wait for a million pods.
     fn sweep_all(&mut self) {
         let snapshot = self.backend.store().snapshot();
-        let mut resources: Vec<Arc<str>> = snapshot.resources().cloned().collect();
+        let mut resources: Vec<ResourceId> = snapshot.resources().cloned().collect();
         resources.sort_by_key(|resource| snapshot.count(resource) / SLICE_SIZE);
         self.sweep.add(resources);
         self.swept.clear();
@@ -533,7 +533,7 @@ fn is_status_only(plan: &Plan) -> bool {
 fn is_spec_change(event: &Event) -> bool {
     let generation = |object: &Object| with_metadata(object, |it| it.generation).ok().flatten();
     let is_new = |previous: &Arc<Object>| generation(previous) != generation(&event.object);
-    &*event.object.key.resource != PODS && event.previous.as_ref().is_none_or(is_new)
+    event.object.key.resource != PODS && event.previous.as_ref().is_none_or(is_new)
 }
 
 /// The keys to reconcile because of a change. If necessary, this includes those that only the previous state of the object

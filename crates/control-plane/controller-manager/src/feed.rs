@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use kontiki_state::{Event, Interest, Revision, Store, Subscription};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -19,7 +20,7 @@ const BACKLOG_BYTES: usize = 1 << 30;
 /// A watch on a set of resources.
 pub struct Feed {
     shared: Arc<Shared>,
-    subscriptions: BTreeMap<Arc<str>, Subscription>,
+    subscriptions: BTreeMap<ResourceId, Subscription>,
 }
 
 /// What the reader shares with the task that applies the log.
@@ -32,7 +33,7 @@ struct Shared {
 #[derive(Default)]
 struct Backlog {
     /// The revision up to which the events of each resource have been collected.
-    cursors: BTreeMap<Arc<str>, Revision>,
+    cursors: BTreeMap<ResourceId, Revision>,
     events: Vec<Arc<Event>>,
     size_bytes: usize,
     /// Whether events were missed.
@@ -48,7 +49,7 @@ pub enum FeedUpdate {
 
 impl Feed {
     /// Watches `resources` from the current revision.
-    pub fn start(store: &Store, resources: &[Arc<str>]) -> Self {
+    pub fn start(store: &Store, resources: &[ResourceId]) -> Self {
         let shared = Shared {
             store: store.clone(),
             backlog: Mutex::default(),
@@ -63,10 +64,10 @@ impl Feed {
     }
 
     /// Changes the watched resources to `resources`. Returns those that were added.
-    pub fn follow(&mut self, resources: &[Arc<str>]) -> Vec<Arc<str>> {
+    pub fn follow(&mut self, resources: &[ResourceId]) -> Vec<ResourceId> {
         self.subscriptions.retain(|it, _| resources.contains(it));
-        let is_new = |resource: &&Arc<str>| !self.subscriptions.contains_key(*resource);
-        let added: Vec<Arc<str>> = resources.iter().filter(is_new).cloned().collect();
+        let is_new = |resource: &&ResourceId| !self.subscriptions.contains_key(*resource);
+        let added: Vec<ResourceId> = resources.iter().filter(is_new).cloned().collect();
         // Subscribe before reading the revision, so that no event in between is missed.
         for resource in &added {
             let (shared, followed) = (self.shared.clone(), resource.clone());
@@ -111,7 +112,7 @@ impl Feed {
 
 impl Shared {
     /// Moves the new events of a resource into the backlog.
-    fn collect(&self, resource: &str) {
+    fn collect(&self, resource: &ResourceId) {
         let mut guard = self.backlog.lock();
         let backlog = &mut *guard;
         if !backlog.has_gap
@@ -142,6 +143,7 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kontiki_base::resources::{NODES, PODS, SECRETS};
     use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal};
 
     use super::*;
@@ -152,7 +154,7 @@ mod tests {
             ..Header::default()
         };
         let op = Op::Create {
-            key: Key::new(resource, "", name),
+            key: Key::new(ResourceId::new(resource), "", name),
             header,
             bytes: "{}".into(),
         };
@@ -173,14 +175,14 @@ mod tests {
     fn events_of_watched_resources_are_delivered_once() {
         let store = Store::default();
         create(&store, "pods", "old");
-        let mut feed = Feed::start(&store, &["nodes".into(), "pods".into()]);
+        let mut feed = Feed::start(&store, &[NODES.clone(), PODS.clone()]);
         create(&store, "pods", "a");
         create(&store, "secrets", "b");
         create(&store, "nodes", "c");
         assert_eq!(taken(&mut feed), ["a", "c"]);
         assert!(taken(&mut feed).is_empty());
 
-        let added = feed.follow(&["secrets".into(), "pods".into()]);
+        let added = feed.follow(&[SECRETS.clone(), PODS.clone()]);
         assert_eq!((added.len(), &*added[0]), (1, "secrets"));
         create(&store, "nodes", "d");
         create(&store, "secrets", "e");
@@ -190,7 +192,7 @@ mod tests {
 
     /// Repeatedly creates and deletes an object with the given content.
     fn churn(store: &Store, bytes: &Bytes, num_times: usize) {
-        let key = Key::new("pods", "", "churn");
+        let key = Key::new(PODS, "", "churn");
         let create = Op::Create {
             key: key.clone(),
             header: Header::default(),
@@ -209,9 +211,9 @@ mod tests {
         let large = Bytes::from(vec![b' '; 1 << 20]);
         let num_events = BACKLOG_BYTES / large.len();
         let store = Store::default();
-        let mut feed = Feed::start(&store, &["pods".into()]);
+        let mut feed = Feed::start(&store, std::slice::from_ref(PODS));
         churn(&store, &large, num_events / 2);
-        assert!(store.events_since("pods", 0, 1).is_err());
+        assert!(store.events_since(PODS, 0, 1).is_err());
         assert_eq!(taken(&mut feed).len(), num_events);
 
         churn(&store, &large, num_events / 2 + 1);
@@ -224,7 +226,7 @@ mod tests {
     fn backlog_is_limited_by_event_count() {
         let store = Store::default();
         create(&store, "pods", "small");
-        let event = store.events_since("pods", 0, 1).unwrap().remove(0);
+        let event = store.events_since(PODS, 0, 1).unwrap().remove(0);
         let mut backlog = Backlog::default();
         backlog.add(vec![event.clone(); BACKLOG_EVENTS]);
         assert!(!backlog.has_gap);

@@ -184,6 +184,7 @@ fn fingerprint(component: &str, record: &EventRecord, message: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::REPLICA_SETS;
     use kontiki_state::Key;
 
     use super::*;
@@ -192,7 +193,7 @@ mod tests {
     fn similar_events_are_aggregated() {
         let mut recorder = Recorder::default();
         let record = |message: String| EventRecord {
-            involved: Key::new("replicasets.apps", "default", "web"),
+            involved: Key::new(REPLICA_SETS, "default", "web"),
             uid: "u".into(),
             warning: true,
             reason: "FailedCreate".into(),

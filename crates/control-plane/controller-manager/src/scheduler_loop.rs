@@ -15,6 +15,7 @@ use kontiki_base::backoff::Backoff;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::Random;
+use kontiki_base::resources::ResourceId;
 use kontiki_controllers::{EventRecord, PartialPod};
 use kontiki_registry::{Actor, Component};
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
@@ -42,7 +43,7 @@ const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_s
 struct StoredObject<'a>(&'a kontiki_state::Object);
 
 impl Object for StoredObject<'_> {
-    fn resource(&self) -> &str {
+    fn resource(&self) -> &ResourceId {
         &self.0.key.resource
     }
 
@@ -131,7 +132,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
     options: Options,
     leader_term: LeaderTerm,
 ) -> Ended {
-    let resources = WATCHED_RESOURCES.map(Arc::from);
+    let resources = WATCHED_RESOURCES.map(ResourceId::clone);
     let feed = Feed::start(backend.store(), &resources);
     let scheduler = Scheduler::new(options.profiles.clone());
     let mut this = Loop {
@@ -184,7 +185,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             FeedUpdate::Relist => {
                 self.scheduler = Scheduler::new(self.options.profiles.clone());
                 self.sweep = Sweep::default();
-                self.sweep.add(WATCHED_RESOURCES.map(Arc::from));
+                self.sweep.add(WATCHED_RESOURCES.map(ResourceId::clone));
                 self.has_unknown_bindings = true;
                 return;
             }

@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use kontiki_state::{Object, Snapshot};
 
 /// The number of objects in one slice. Decoding them takes a few milliseconds.
@@ -16,14 +17,14 @@ pub const SLICE_SIZE: usize = 256;
 #[derive(Default)]
 pub struct Sweep {
     /// The resource that is being read, and the last object that was returned of it.
-    current: Option<(Arc<str>, Option<Arc<Object>>)>,
-    waiting: VecDeque<Arc<str>>,
+    current: Option<(ResourceId, Option<Arc<Object>>)>,
+    waiting: VecDeque<ResourceId>,
 }
 
 impl Sweep {
     /// Adds resources at the end. One that is being read is finished first and then read again, so that a sweep gets to the last
     /// object however often this is called.
-    pub fn add(&mut self, resources: impl IntoIterator<Item = Arc<str>>) {
+    pub fn add(&mut self, resources: impl IntoIterator<Item = ResourceId>) {
         for resource in resources {
             if !self.waiting.contains(&resource) {
                 self.waiting.push_back(resource);
@@ -50,7 +51,7 @@ impl Sweep {
         slice
     }
 
-    fn next_position(&mut self) -> Option<(Arc<str>, Option<Arc<Object>>)> {
+    fn next_position(&mut self) -> Option<(ResourceId, Option<Arc<Object>>)> {
         let current = self.current.take();
         current.or_else(|| Some((self.waiting.pop_front()?, None)))
     }
@@ -58,6 +59,7 @@ impl Sweep {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::PODS;
     use kontiki_state::{Command, Header, Key, Op, Proposal, Store};
 
     use super::*;
@@ -67,7 +69,11 @@ mod tests {
         for (resource, count) in counts {
             for n in 0..*count {
                 let op = Op::Create {
-                    key: Key::new(*resource, format!("ns-{}", n % 3), n.to_string()),
+                    key: Key::new(
+                        ResourceId::new(resource),
+                        format!("ns-{}", n % 3),
+                        n.to_string(),
+                    ),
                     header: Header::default(),
                     bytes: "{}".into(),
                 };
@@ -97,7 +103,7 @@ mod tests {
             ("secrets", 1),
         ]);
         let (snapshot, mut sweep) = (store.snapshot(), Sweep::default());
-        sweep.add(["leases", "nodes", "pods", "pods", "secrets"].map(Arc::from));
+        sweep.add(["leases", "nodes", "pods", "pods", "secrets"].map(ResourceId::new));
         let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
         assert_eq!(drain(&mut sweep, &snapshot), all);
     }
@@ -106,9 +112,9 @@ mod tests {
     fn readded_resource_is_finished_and_then_listed_again() {
         let snapshot = store_with(&[("pods", SLICE_SIZE + 1)]).snapshot();
         let mut sweep = Sweep::default();
-        sweep.add(["pods".into()]);
+        sweep.add([PODS.clone()]);
         assert_eq!(sweep.next_slice(&snapshot).len(), SLICE_SIZE);
-        sweep.add(["pods".into()]);
+        sweep.add([PODS.clone()]);
         let all: Vec<Key> = snapshot.objects().map(|it| it.key.clone()).collect();
         assert_eq!(
             drain(&mut sweep, &snapshot),

@@ -69,7 +69,10 @@ pub fn map_object(view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
     let mut keys = Vec::new();
     for (idx, controller) in CONTROLLERS.iter().enumerate() {
         for watch in controller.watches() {
-            if watch.resource.is_empty() || watch.resource == &*object.key.resource {
+            if watch
+                .resource
+                .is_none_or(|resource| object.key.resource == resource)
+            {
                 keys.extend((watch.map)(view, object).into_iter().map(|key| (idx, key)));
             }
         }

@@ -26,7 +26,7 @@ pub use framework::api_request::{ApiRequest, ApiResponse, ApiResponses};
 pub use framework::partial_pod::PartialPod;
 pub use framework::plan::{CreateReport, EventRecord, Plan, Propagation, Write};
 pub use framework::view::{Settings, Stored, View, served_kinds, typed, with_metadata};
-use kontiki_base::resources::{NAMESPACES, PODS};
+use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
 use kontiki_state::Object;
 pub use network::gateway_api::SnapshotResolver;
 pub use workloads::daemon_set::tolerate;
@@ -64,15 +64,17 @@ impl WorkKey {
 /// Which keys a controller has to reconcile when an object changes. `map` is called with the object after the change, and with
 /// its previous state unless `maps_to_same_keys` says that this is unnecessary.
 pub struct Watch {
-    /// The watched resource, or empty for all resources.
-    pub resource: &'static str,
+    /// The watched resource, or `None` for all resources.
+    pub resource: Option<&'static ResourceId>,
     pub map: fn(&View<'_>, &Object) -> Vec<WorkKey>,
 }
 
-/// The list of a controller's watches, each written as `resource => map`.
+/// The list of a controller's watches, each written as `resource => map`. `_` stands for all resources.
 macro_rules! watches {
-    ($($resource:expr => $map:expr),* $(,)?) => {
-        &[$($crate::Watch { resource: $resource, map: $map }),*]
+    (@resource _) => { None };
+    (@resource $resource:tt) => { Some($resource) };
+    ($($resource:tt => $map:expr),* $(,)?) => {
+        &[$($crate::Watch { resource: $crate::watches!(@resource $resource), map: $map }),*]
     };
 }
 pub(crate) use watches;
@@ -81,7 +83,7 @@ pub(crate) use watches;
 /// address, and a pod never leaves its node or runs again after it has ended.
 pub fn maps_to_same_keys(previous: &Object, object: &Object) -> bool {
     let (old, new) = (&previous.header, &object.header);
-    let is_pod = &*object.key.resource == PODS;
+    let is_pod = object.key.resource == PODS;
     old == new
         || is_pod
             && (&old.uid, &old.labels, &old.owners, old.deleting)
@@ -115,6 +117,12 @@ pub enum Error {
     /// An object asks for something impossible.
     #[error("{0}")]
     Invalid(String),
+}
+
+impl From<serde_json::Error> for Error {
+    fn from(error: serde_json::Error) -> Self {
+        Self::Undecodable(error.to_string())
+    }
 }
 
 /// Maps an object to itself.

@@ -15,7 +15,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::volumes::{claim_volume_name, is_reserved_for};
 use kontiki_base::resources::{
-    NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, SECRETS,
+    NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, ResourceId, SECRETS,
 };
 use kontiki_proto::node::{Assignment, AssignmentChange};
 use kontiki_state::{Interest, Key, Object, Revision, Snapshot, Store, Subscription, Waker};
@@ -36,7 +36,7 @@ pub(crate) fn waker(changed: &Arc<Notify>) -> Waker {
 /// Subscribes to whole resources. The `Notify` fires on each change for as long as the subscriptions live.
 pub(crate) fn subscribe_all<const N: usize>(
     store: &Store,
-    resources: [&str; N],
+    resources: [&ResourceId; N],
 ) -> (Arc<Notify>, [Subscription; N]) {
     let changed = Arc::new(Notify::new());
     let subscriptions =
@@ -83,7 +83,7 @@ fn claims(
     references
         .0
         .iter()
-        .filter(|key| &*key.resource == PERSISTENT_VOLUME_CLAIMS)
+        .filter(|key| key.resource == PERSISTENT_VOLUME_CLAIMS)
         .filter_map(|key| {
             let claim = snapshot.get(key)?.typed::<PersistentVolumeClaim>().ok()?;
             let volume = Key::new(PERSISTENT_VOLUMES, "", claim_volume_name(&claim));
@@ -167,7 +167,7 @@ impl SentObjects {
         }
         self.labels_and_taints = json.clone();
         let mut change = change(&node, json);
-        change.resource = OWN_NODE_RESOURCE.to_owned();
+        change.resource = OWN_NODE_RESOURCE.to_string();
         Some(change)
     }
 
@@ -253,11 +253,13 @@ pub(crate) fn messages(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::SERVICES;
+
     use super::*;
 
     #[test]
     fn large_assignments_are_split_and_numbered() {
-        let key = Key::new("services", "default", "web");
+        let key = Key::new(SERVICES, "default", "web");
         let mut big = removal(&key, "u", 1);
         big.object_json = Bytes::from(vec![b' '; MESSAGE_BYTES / 2]);
         let mut sequence = 4;

@@ -60,7 +60,8 @@ async fn issue_to(
         .await;
     let status = written.map_err(to_grpc_status)?.object.value()["status"].take();
     let text = |field: &str| status[field].as_str().unwrap_or_default();
-    let expires = time::parse(text("expirationTimestamp")).unwrap_or_default();
+    let expires = time::parse(text("expirationTimestamp"))
+        .ok_or_else(|| tonic::Status::internal("the token has no valid expirationTimestamp"))?;
     Ok(RequestTokenResponse {
         token: text("token").to_owned(),
         expires_unix_ms: i64::try_from(expires).unwrap_or(i64::MAX),

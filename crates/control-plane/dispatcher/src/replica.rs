@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::limits;
 use kontiki_base::random::{Random, SystemRandom};
@@ -23,12 +24,8 @@ use crate::tunnel::Tunnels;
 pub struct Options {
     /// Sent to agents, for their logs.
     pub server_version: String,
-    /// The pod network, such as `10.244.0.0/16`.
-    pub cluster_cidr: String,
-    /// The range of ClusterIPs.
-    pub service_cidr: String,
-    /// ClusterIP of the DNS service.
-    pub cluster_dns: String,
+    pub cluster_cidr: ClusterNetwork,
+    pub service_cidr: ClusterNetwork,
     pub cluster_domain: String,
     /// The time between two heartbeats of an agent. It is stretched if there are very many agents.
     pub heartbeat_period: Duration,
@@ -41,9 +38,8 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             server_version: env!("CARGO_PKG_VERSION").to_owned(),
-            cluster_cidr: "10.244.0.0/16".to_owned(),
-            service_cidr: "10.96.0.0/16".to_owned(),
-            cluster_dns: "10.96.0.10".to_owned(),
+            cluster_cidr: ClusterNetwork::DEFAULT_PODS,
+            service_cidr: ClusterNetwork::DEFAULT_SERVICES,
             cluster_domain: "cluster.local".to_owned(),
             heartbeat_period: Duration::from_secs(10),
             clock: SystemClock::shared(),

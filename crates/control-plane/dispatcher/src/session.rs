@@ -339,9 +339,9 @@ impl Session {
             server_version: options.server_version.clone(),
             cluster_id: self.replica.peers.lineage(),
             server_endpoints: members.map(|member| member.api_endpoint).collect(),
-            cluster_cidr: options.cluster_cidr.clone(),
-            service_cidr: options.service_cidr.clone(),
-            cluster_dns: options.cluster_dns.clone(),
+            cluster_cidr: options.cluster_cidr.to_string(),
+            service_cidr: options.service_cidr.to_string(),
+            cluster_dns: options.service_cidr.dns_ip().to_string(),
             cluster_domain: options.cluster_domain.clone(),
         };
         self.send(Response::Welcome(welcome))
@@ -407,7 +407,7 @@ impl Session {
                 let interest = Interest {
                     namespace: Some(Arc::clone(&key.namespace)),
                     name: Some(Arc::clone(&key.name)),
-                    ..Interest::resource(Arc::clone(&key.resource))
+                    ..Interest::resource(key.resource.clone())
                 };
                 store.subscribe(&interest, waker(&self.changed))
             });

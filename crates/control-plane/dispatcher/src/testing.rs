@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
+use kontiki_base::resources::ResourceId;
 use kontiki_proto::node::session_request::Message as ToServer;
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::{Assignment, Hello, SessionRequest, StatusBatch};
@@ -75,12 +76,17 @@ impl TestCluster {
     }
 
     pub(crate) fn delete(&self, resource: &str, namespace: &str, name: &str) {
-        let (key, pre) = (Key::new(resource, namespace, name), Precondition::NONE);
+        let (key, pre) = (
+            Key::new(ResourceId::new(resource), namespace, name),
+            Precondition::NONE,
+        );
         self.op(Op::Delete { key, pre });
     }
 
     pub(crate) fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        self.store.snapshot().find(resource, namespace, name)
+        self.store
+            .snapshot()
+            .find(&ResourceId::new(resource), namespace, name)
     }
 
     pub(crate) fn pod(&self, name: &str) -> Arc<Object> {
@@ -89,7 +95,7 @@ impl TestCluster {
 
     /// Creates an object, or merges `fields` into its top level and its metadata.
     pub(crate) fn put(&self, resource: &str, namespace: &str, name: &str, fields: Value) {
-        let kind = kind(resource);
+        let kind = kind(&ResourceId::new(resource));
         let old = self.get(resource, namespace, name);
         let mut metadata = json!({"name": name, "uid": format!("uid-of-{name}")});
         if !namespace.is_empty() {

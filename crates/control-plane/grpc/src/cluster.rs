@@ -18,7 +18,7 @@ use futures::future::{BoxFuture, join, join_all};
 use futures::{Stream, StreamExt as _};
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_apiserver::{Context, User};
-use kontiki_base::resources::{NODES, PODS};
+use kontiki_base::resources::{NODES, PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_consensus::transport::Peer;
 use kontiki_consensus::{Consensus, MembershipError, check_endpoint};
@@ -146,8 +146,8 @@ impl Service {
         let members = self.members().await;
         let status = self.consensus.status();
         let snapshot = self.consensus.store().snapshot();
-        let count = |resource: &str| snapshot.count(resource) as u64;
-        let count_matching = |resource: &str, predicate: fn(&Object) -> bool| {
+        let count = |resource: &ResourceId| snapshot.count(resource) as u64;
+        let count_matching = |resource: &ResourceId, predicate: fn(&Object) -> bool| {
             snapshot
                 .list(resource, None, None)
                 .filter(|object| predicate(object))

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use kontiki_apiserver::watch::feed::{FeedChunk, Start};
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
 use kontiki_proto::api as proto;
 use kontiki_proto::api::feed_event::Type;
@@ -74,7 +75,7 @@ fn encode_object(object: &Object) -> proto::FeedObject {
 }
 
 pub fn decode_chunk(
-    resource: &Arc<str>,
+    resource: &ResourceId,
     response: proto::FeedResponse,
 ) -> Result<FeedChunk, Status> {
     let objects = response.objects.into_iter();
@@ -90,7 +91,7 @@ pub fn decode_chunk(
     })
 }
 
-fn event(resource: &Arc<str>, message: proto::FeedEvent) -> Result<Event, Status> {
+fn event(resource: &ResourceId, message: proto::FeedEvent) -> Result<Event, Status> {
     let kind = match message.r#type() {
         Type::Added => EventKind::Added,
         Type::Modified => EventKind::Modified,
@@ -110,11 +111,11 @@ fn event(resource: &Arc<str>, message: proto::FeedEvent) -> Result<Event, Status
     })
 }
 
-fn object(resource: &Arc<str>, message: proto::FeedObject) -> Result<Arc<Object>, Status> {
+fn object(resource: &ResourceId, message: proto::FeedObject) -> Result<Arc<Object>, Status> {
     if message.created_revision > message.revision {
         return Err(malformed("an object whose revision precedes its creation"));
     }
-    let key = Key::new(Arc::clone(resource), message.namespace, message.name);
+    let key = Key::new(resource.clone(), message.namespace, message.name);
     let header = Header {
         uid: message.uid.into(),
         labels: pairs(message.labels),
@@ -148,6 +149,7 @@ fn malformed(what: &str) -> Status {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kontiki_base::resources::PODS;
 
     use super::*;
 
@@ -161,7 +163,7 @@ mod tests {
         };
         let json = Bytes::from_static(br#"{"metadata":{"name":"web"}}"#);
         Arc::new(Object::new(
-            Key::new("pods", "default", "web"),
+            Key::new(PODS, "default", "web"),
             revision,
             7,
             header,
@@ -182,7 +184,7 @@ mod tests {
             events: vec![sent],
             revision: 11,
         };
-        let resource = Arc::from("pods");
+        let resource = PODS.clone();
         let message = encode_chunk(chunk);
         let decoded = decode_chunk(&resource, message.clone()).unwrap();
         assert_eq!((decoded.revision, decoded.objects), (11, vec![stored(7)]));

@@ -287,7 +287,7 @@ impl Replicas for RemoteReplicas {
                 .await
                 .map_err(|status| from_tonic(&status))?
                 .ok_or_else(|| Status::internal("the feed ended before its first message"))?;
-            let resource = Arc::clone(kind.resource());
+            let resource = kind.resource().clone();
             let chunks = messages
                 .map_err(|status| from_tonic(&status))
                 .and_then(move |message| {

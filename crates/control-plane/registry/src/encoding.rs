@@ -139,7 +139,7 @@ pub fn render(
 
 pub fn key_of(kind: &Kind, object: &Value) -> Key {
     let meta = Meta::new(object);
-    Key::new(Arc::clone(kind.resource()), meta.namespace(), meta.name())
+    Key::new(kind.resource().clone(), meta.namespace(), meta.name())
 }
 
 /// The fields of an object that selectors, indexes and the garbage collector read without decoding it.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_apimachinery::time;
 use kontiki_base::random::Random;
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
 use kontiki_scheme::admission::{AdmissionContext, Denied, ObjectReader, Requester};
 use kontiki_scheme::kind::{Kind, Subresource};
@@ -104,11 +105,11 @@ fn denial(kind: &Kind, object: &Value, denied: &Denied) -> Status {
 }
 
 impl ObjectReader for Registry {
-    fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Value>> {
+    fn get(&self, resource: &ResourceId, namespace: &str, name: &str) -> Option<Arc<Value>> {
         self.snapshot.find(resource, namespace, name)?.typed().ok()
     }
 
-    fn list(&self, resource: &str) -> Vec<Arc<Value>> {
+    fn list(&self, resource: &ResourceId) -> Vec<Arc<Value>> {
         self.snapshot
             .list(resource, None, None)
             .filter_map(|object| object.typed().ok())

@@ -6,13 +6,14 @@
 mod json_object;
 
 use json_object::JsonObject;
+use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_scheduler::{ClaimUpdate, Decision, Scheduler};
 use serde_json::{Value, json};
 
 const DRIVER: &str = "gpu.acme.com";
 
 fn observe(scheduler: &mut Scheduler, resource: &str, object: &Value) {
-    scheduler.observe(&JsonObject(resource, object), true, 0);
+    scheduler.observe(&JsonObject(&ResourceId::new(resource), object), true, 0);
 }
 
 /// Two nodes, each with one large and one small device on different sockets.
@@ -163,7 +164,7 @@ fn deleting_an_assumed_pod_requeues_pods_waiting_for_its_devices() {
     schedule(&mut scheduler, "first", "shared").unwrap();
     schedule(&mut scheduler, "second", "shared").unwrap_err();
     let first = json!({"metadata": {"name": "first", "namespace": "default", "uid": "first"}});
-    scheduler.observe(&JsonObject("pods", &first), false, 0);
+    scheduler.observe(&JsonObject(PODS, &first), false, 0);
     let decisions = scheduler.schedule(1_000, 1);
     assert!(matches!(&decisions[..], [Decision::Bind { pod, .. }] if pod.name == "second"));
 }

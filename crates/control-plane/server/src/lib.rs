@@ -34,7 +34,7 @@ use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_config::{PKI, STORE, ServerConfig, parse_cidrs};
+use kontiki_config::{PKI, STORE, ServerConfig};
 pub use kontiki_consensus::KEYRING_FILE;
 use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig};
 use kontiki_dispatcher::Dispatcher;
@@ -119,7 +119,7 @@ impl Replica {
             directory::Tasks::start(&config, &consensus, contact.clone(), connections.clone());
         authorities.set_addresses(Addresses::current(&config, &consensus));
         authorities.write_kubeconfig()?;
-        let dispatcher = dispatcher(&config, &consensus);
+        let dispatcher = dispatcher(&config, &consensus)?;
         let audit_log = AuditLog::start(&config)?;
         let api = ApiServer::new(
             consensus.clone(),
@@ -138,7 +138,7 @@ impl Replica {
                 manager_options(&config, &consensus, &dispatcher, &api, &rest, &authorities);
             options.map(|options| kontiki_controller_manager::start(consensus.clone(), options))
         })?;
-        let joins = authority::JoinService::new(&config, &consensus, &api, authorities.clone());
+        let joins = authority::JoinService::new(&config, &consensus, &api, authorities.clone())?;
         let routers = all_routers(
             rest,
             &consensus,
@@ -316,7 +316,7 @@ fn api_options(
     authentication: &Authentication,
     dispatcher: &Arc<Dispatcher>,
 ) -> Result<kontiki_apiserver::Options> {
-    let (service_cidr, second_service_cidr) = parse_cidrs(&config.service_cidr)?;
+    let services = config.service_network()?;
     Ok(kontiki_apiserver::Options {
         tokens: authentication.tokens.clone(),
         oidc: authentication.oidc.clone(),
@@ -331,10 +331,8 @@ fn api_options(
             ..OutboundOptions::default()
         },
         service_ranges: kontiki_registry::ServiceRanges {
-            ipv4: ipnet::Ipv4Net::new(service_cidr.0, service_cidr.1)?,
-            ipv6: second_service_cidr
-                .map(|(address, prefix)| ipnet::Ipv6Net::new(address, prefix))
-                .transpose()?,
+            ipv4: services.ipv4,
+            ipv6: services.ipv6,
             node_ports: config.node_port_first..=config.node_port_last,
         },
         allow_service_external_ips: config.allow_service_external_ips,
@@ -342,17 +340,16 @@ fn api_options(
     })
 }
 
-fn dispatcher(config: &ServerConfig, consensus: &Consensus) -> Arc<Dispatcher> {
-    Dispatcher::new(
+fn dispatcher(config: &ServerConfig, consensus: &Consensus) -> Result<Arc<Dispatcher>> {
+    Ok(Dispatcher::new(
         consensus.clone(),
         kontiki_dispatcher::Options {
             clock: SystemClock::shared(),
-            cluster_cidr: config.cluster_cidr.clone(),
-            service_cidr: config.service_cidr.clone(),
-            cluster_dns: config.dns_service_ip(),
+            cluster_cidr: config.pod_network()?,
+            service_cidr: config.service_network()?,
             ..kontiki_dispatcher::Options::default()
         },
-    )
+    ))
 }
 
 fn manager_options(
@@ -367,10 +364,8 @@ fn manager_options(
     let authorities = authorities.clone();
     let pod_listen = config.pod_listen;
     let settings = kontiki_controllers::Settings {
-        cluster_cidr: config.cluster_cidr.clone(),
-        service_cidr: config.service_cidr.clone(),
-        kubernetes_service_ip: config.kubernetes_service_ip(),
-        cluster_dns_ip: config.dns_service_ip(),
+        cluster_cidr: config.pod_network()?,
+        service_cidr: config.service_network()?,
         ..kontiki_controllers::Settings::default()
     };
     let profiles = config.scheduler_profiles.iter();

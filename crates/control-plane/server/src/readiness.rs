@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_base::resources;
+use kontiki_base::resources::{self, ResourceId};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::{Consensus, Contact};
 use kontiki_rest::health::{Check, CheckFn, sync_check};
@@ -14,7 +14,7 @@ use tokio::time::{Instant, timeout};
 const QUORUM_WAIT: Duration = Duration::from_secs(2);
 
 /// Objects that must exist before a new cluster is ready: upstream's name for the check, the resource, and the object's name.
-const BOOTSTRAP_OBJECTS: [(&str, &str, &str); 2] = [
+const BOOTSTRAP_OBJECTS: [(&str, &ResourceId, &str); 2] = [
     (
         "poststarthook/start-system-namespaces-controller",
         resources::NAMESPACES,

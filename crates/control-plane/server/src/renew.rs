@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use kontiki_apiserver::ApiServer;
 use kontiki_apiserver::extensions::outbound::Identity;
 use kontiki_base::metrics::METRICS;
@@ -79,7 +79,7 @@ fn renew(
 pub fn set_front_proxy_identity(authorities: &Authorities, api: &ApiServer) -> Result<()> {
     let pair = authorities.front_proxy_pair()?;
     let identity = Identity::from_pem(pair.cert_pem.as_bytes(), pair.key_pem.as_bytes())
-        .map_err(anyhow::Error::msg)?;
+        .context("failed to load the client certificate for aggregated API servers")?;
     api.aggregation().set_identity(identity);
     Ok(())
 }

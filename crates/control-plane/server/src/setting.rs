@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_base::resources::ResourceId;
 use kontiki_consensus::Consensus;
 use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Interest, Key, Op, Precondition, Proposal, Revision, Subscription};
@@ -10,7 +11,7 @@ use serde::Serialize;
 use tokio::sync::Notify;
 
 /// Notifies of each change to a stored resource, for as long as the subscription is kept.
-pub(crate) fn watch(consensus: &Consensus, resource: &str) -> (Arc<Notify>, Subscription) {
+pub(crate) fn watch(consensus: &Consensus, resource: &ResourceId) -> (Arc<Notify>, Subscription) {
     let changed = Arc::new(Notify::new());
     let notifier = changed.clone();
     let waker = Arc::new(move || notifier.notify_one());

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Secret};
 use kontiki_apimachinery::network_policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
-use kontiki_base::resources;
+use kontiki_base::resources::{self, ResourceId};
 use kontiki_proto::node::AssignmentChange;
 use kontiki_routes::{CERTIFICATES, ROUTES};
 use parking_lot::Mutex;
@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 
 use crate::pod::{PodExt as _, is_static, static_pod_uid};
 
-type Key = (String, String, String);
+type Key = (ResourceId, String, String);
 
 #[derive(Default)]
 pub struct ObjectCache {
@@ -84,15 +84,16 @@ impl ObjectCache {
             };
         }
         for change in changes {
+            let resource = ResourceId::new(&change.resource);
             let name = || (change.namespace.clone(), change.name.clone());
-            match change.resource.as_str() {
+            match &resource {
                 resources::SERVICES => drop(delta.services.insert(name())),
                 resources::ENDPOINT_SLICES => drop(delta.slices.insert(name())),
                 resources::NODES | OWN_NODE_RESOURCE => delta.nodes = true,
                 resources::PODS | network_policy::RESOURCE => delta.isolation = true,
                 _ => {}
             }
-            match change.resource.as_str() {
+            match &resource {
                 resources::PODS => changed.pods = true,
                 resources::CONFIG_MAPS
                 | resources::SECRETS
@@ -107,8 +108,8 @@ impl ObjectCache {
                 ROUTES | CERTIFICATES => changed.routes = true,
                 _ => {}
             }
-            let is_pod = change.resource == resources::PODS;
-            let key = (change.resource, change.namespace, change.name);
+            let is_pod = resource == resources::PODS;
+            let key = (resource, change.namespace, change.name);
             if change.object_json.is_empty() {
                 // Compare the uid, because the object may already have been replaced by another with the same name.
                 if objects
@@ -206,8 +207,13 @@ impl ObjectCache {
         std::mem::take(&mut *self.delta.lock())
     }
 
-    pub fn get<T: DeserializeOwned>(&self, resource: &str, ns: &str, name: &str) -> Option<T> {
-        let key = (resource.to_owned(), ns.to_owned(), name.to_owned());
+    pub fn get<T: DeserializeOwned>(
+        &self,
+        resource: &ResourceId,
+        ns: &str,
+        name: &str,
+    ) -> Option<T> {
+        let key = (resource.clone(), ns.to_owned(), name.to_owned());
         let json = self.objects.lock().get(&key)?.json.clone();
         parse(&json)
     }
@@ -220,7 +226,7 @@ impl ObjectCache {
         Some(data.map(|(key, value)| (key, text(&value.0))).collect())
     }
 
-    pub fn list_json(&self, resource: &str) -> BTreeMap<(String, String), Bytes> {
+    pub fn list_json(&self, resource: &ResourceId) -> BTreeMap<(String, String), Bytes> {
         let objects = self.objects.lock();
         in_resource(&objects, resource)
             .map(|((_, namespace, name), stored)| {
@@ -229,14 +235,14 @@ impl ObjectCache {
             .collect()
     }
 
-    pub fn list<T: DeserializeOwned>(&self, resource: &str) -> Vec<T> {
+    pub fn list<T: DeserializeOwned>(&self, resource: &ResourceId) -> Vec<T> {
         let all = self.list_with_names(resource).into_iter();
         all.map(|(_, object)| object).collect()
     }
 
     pub fn list_with_names<T: DeserializeOwned>(
         &self,
-        resource: &str,
+        resource: &ResourceId,
     ) -> Vec<((String, String), T)> {
         let all = self.list_json(resource).into_iter();
         all.filter_map(|(name, json)| Some((name, parse(&json)?)))
@@ -246,9 +252,9 @@ impl ObjectCache {
 
 fn in_resource<'a>(
     objects: &'a BTreeMap<Key, CachedObject>,
-    resource: &'a str,
+    resource: &'a ResourceId,
 ) -> impl Iterator<Item = (&'a Key, &'a CachedObject)> {
-    let first = (resource.to_owned(), String::new(), String::new());
+    let first = (resource.clone(), String::new(), String::new());
     objects
         .range(first..)
         .take_while(move |(key, _)| key.0 == resource)
@@ -267,7 +273,7 @@ mod tests {
     fn change(name: &str, uid: &str, present: bool) -> AssignmentChange {
         let json = format!(r#"{{"metadata":{{"name":"{name}","namespace":"d","uid":"{uid}"}}}}"#);
         AssignmentChange {
-            resource: resources::PODS.into(),
+            resource: resources::PODS.to_string(),
             namespace: "d".into(),
             name: name.into(),
             uid: uid.into(),
@@ -283,7 +289,7 @@ mod tests {
     #[test]
     fn volume_counts_as_deleted_only_after_an_explicit_removal() {
         let volume = |present| AssignmentChange {
-            resource: resources::PERSISTENT_VOLUMES.into(),
+            resource: resources::PERSISTENT_VOLUMES.to_string(),
             namespace: String::new(),
             ..change("v", "1", present)
         };

@@ -16,6 +16,7 @@ mod gateway;
 mod http_route;
 mod schema;
 
+use kontiki_base::resources::ResourceId;
 use serde_json::{Value, json};
 
 use self::schema::{atomic, list_of, object, string, with};
@@ -46,7 +47,7 @@ const ACCEPTED: &str = ".status.conditions[?(@.type==\"Accepted\")].status";
 const PROGRAMMED: &str = ".status.conditions[?(@.type==\"Programmed\")].status";
 
 /// The names of the CRDs.
-pub const NAMES: [&str; 4] = [CLASSES, GATEWAYS, HTTP_ROUTES, GRANTS];
+pub const NAMES: [&ResourceId; 4] = [CLASSES, GATEWAYS, HTTP_ROUTES, GRANTS];
 
 /// All definitions, ready to be created.
 pub fn all() -> Vec<Value> {

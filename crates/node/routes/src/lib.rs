@@ -5,6 +5,8 @@
 //!
 //! This crate does no I/O, and knows neither endpoints nor the store.
 
+use kontiki_base::resources::ResourceId;
+
 pub mod definitions;
 pub mod gateway;
 mod host;
@@ -20,9 +22,9 @@ pub use rule::{
 pub use table::{MatchedRule, Table};
 
 /// The resource under which agents get `Routes`, one for each Ingress and HTTPRoute.
-pub const ROUTES: &str = "routes.ingress";
+pub const ROUTES: &ResourceId = kontiki_base::resources::INGRESS_ROUTES;
 /// The resource under which agents get `Certificate`s, one for each Secret.
-pub const CERTIFICATES: &str = "certificates.ingress";
+pub const CERTIFICATES: &ResourceId = kontiki_base::resources::INGRESS_CERTIFICATES;
 /// A node with this label set to `false` serves no Ingresses and does not receive their keys. A node cannot change labels
 /// in this domain itself.
 pub const NODE_LABEL: &str = "node-restriction.kubernetes.io/ingress";

@@ -200,12 +200,13 @@ async fn submit(raft: &Raft, batch: Vec<Item>) -> impl Future<Output = ()> + Sen
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::ResourceId;
     use kontiki_state::{Key, Op, Precondition, Proposal};
 
     use super::*;
 
     fn proposal(resource: &str, bytes: usize) -> Bytes {
-        let key = Key::new(resource, "", "x".repeat(bytes));
+        let key = Key::new(ResourceId::new(resource), "", "x".repeat(bytes));
         let pre = Precondition::NONE;
         let proposal = Proposal::batch(vec![Op::Delete { key, pre }]);
         proposal.check_limits().unwrap();

@@ -8,6 +8,7 @@ mod common;
 use std::path::Path;
 
 use common::{Cluster, TIMEOUT};
+use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_consensus::{Config, Consensus, EncryptionConfig, EncryptionStatus, Retention};
 use kontiki_replication::ReplicaId;
 use kontiki_state::resource_set::ResourceSet;
@@ -148,7 +149,7 @@ async fn encryption_can_be_enabled_and_disabled_on_existing_data() {
         wait_migrated(cluster.get(1), 0).await;
         cluster.get(1).store().validate().unwrap();
         assert_eq!(
-            cluster.get(1).store().snapshot().count("configmaps"),
+            cluster.get(1).store().snapshot().count(CONFIG_MAPS),
             n as usize
         );
         assert_eq!(dir_contains(&cluster.dir(1), CANARY), readable, "after {n}");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_base::limits;
+use kontiki_base::resources::ResourceId;
 use serde::{Deserialize, Serialize};
 
 use crate::{DecodeError, Header, Key, Revision, Term, wire};
@@ -225,7 +226,7 @@ impl From<&Command> for Command {
 }
 
 /// The resource of cluster-wide settings. The API does not serve it.
-pub const CONFIGURATION: &str = "configurations.internal";
+pub const CONFIGURATION: &ResourceId = kontiki_base::resources::CONFIGURATIONS;
 
 impl Command {
     /// An estimate of the encoded size.

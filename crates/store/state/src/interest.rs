@@ -5,6 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kontiki_base::resources::ResourceId;
 use parking_lot::{Mutex, RwLock};
 
 use crate::{Event, INDEXED_FIELDS, Object, Revision};
@@ -13,7 +14,7 @@ use crate::{Event, INDEXED_FIELDS, Object, Revision};
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Interest {
     /// The other fields only have an effect if this one is set.
-    pub resource: Option<Arc<str>>,
+    pub resource: Option<ResourceId>,
     /// One namespace; empty for cluster-scoped objects.
     pub namespace: Option<Arc<str>>,
     /// A name, which only has an effect together with a namespace.
@@ -24,7 +25,7 @@ pub struct Interest {
 
 impl Interest {
     /// All objects of a resource.
-    pub fn resource(resource: impl Into<Arc<str>>) -> Self {
+    pub fn resource(resource: impl Into<ResourceId>) -> Self {
         Self {
             resource: Some(resource.into()),
             ..Self::default()
@@ -54,10 +55,10 @@ impl Interest {
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 enum Slot {
     All,
-    Resource(Arc<str>),
-    Namespace(Arc<str>, Arc<str>),
-    Name(Arc<str>, Arc<str>, Arc<str>),
-    Field(Arc<str>, &'static str, Arc<str>),
+    Resource(ResourceId),
+    Namespace(ResourceId, Arc<str>),
+    Name(ResourceId, Arc<str>, Arc<str>),
+    Field(ResourceId, &'static str, Arc<str>),
 }
 
 /// Called after a change that matches the interest. Must not block, subscribe or unsubscribe.
@@ -294,17 +295,14 @@ impl Interests {
             // Once for all events, because thousands of clients may watch a namespace in which thousands of objects change.
             if last.replace((resource, namespace)) != Some((resource, namespace)) {
                 if seen.insert((resource, None)) {
-                    add_slot(&Slot::Resource(Arc::clone(resource)));
+                    add_slot(&Slot::Resource(resource.clone()));
                 }
                 if seen.insert((resource, Some(namespace))) {
-                    add_slot(&Slot::Namespace(
-                        Arc::clone(resource),
-                        Arc::clone(namespace),
-                    ));
+                    add_slot(&Slot::Namespace(resource.clone(), Arc::clone(namespace)));
                 }
             }
             add_slot(&Slot::Name(
-                Arc::clone(resource),
+                resource.clone(),
                 Arc::clone(namespace),
                 Arc::clone(&key.name),
             ));
@@ -316,7 +314,7 @@ impl Interests {
                 );
                 let moved = old.filter(|old| Some(old) != new.as_ref());
                 for value in moved.into_iter().chain(new) {
-                    add_slot(&Slot::Field(Arc::clone(resource), field, value));
+                    add_slot(&Slot::Field(resource.clone(), field, value));
                 }
             }
         }

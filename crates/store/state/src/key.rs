@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use serde::{Deserialize, Serialize};
 
 use crate::strings;
@@ -10,9 +11,8 @@ use crate::strings;
 /// Resource, namespace and name. Keys are sorted in this order, and so are lists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Key {
-    /// The plural name with its group, such as `pods` or `deployments.apps` (see `kontiki_base::resources`).
-    #[serde(deserialize_with = "strings::interned")]
-    pub resource: Arc<str>,
+    #[serde(deserialize_with = "strings::resource")]
+    pub resource: ResourceId,
     /// Empty for cluster-scoped objects.
     #[serde(deserialize_with = "strings::interned")]
     pub namespace: Arc<str>,
@@ -22,7 +22,7 @@ pub struct Key {
 
 impl Key {
     pub fn new(
-        resource: impl Into<Arc<str>>,
+        resource: impl Into<ResourceId>,
         namespace: impl Into<Arc<str>>,
         name: impl Into<Arc<str>>,
     ) -> Self {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_base::resources::ResourceId;
 
 use self::evaluate::Effect;
 use crate::command::CONFIGURATION;
@@ -178,7 +179,7 @@ impl State {
     /// Events of a resource after a revision, oldest first, at most `max`.
     pub fn events_since(
         &self,
-        resource: &str,
+        resource: &ResourceId,
         after: Revision,
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld> {

@@ -259,7 +259,12 @@ impl Object {
 
 fn checksum(key: &Key, header: &Header, bytes: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
-    for part in [&key.resource, &key.namespace, &key.name, &header.uid] {
+    for part in [
+        key.resource.as_str(),
+        &key.namespace,
+        &key.name,
+        &header.uid,
+    ] {
         crc.update(part.as_bytes());
         crc.update(&[0xff]);
     }
@@ -304,10 +309,12 @@ impl fmt::Debug for Object {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::PODS;
+
     use super::*;
 
     fn object(json: &str) -> Object {
-        let key = Key::new("pods", "default", "web");
+        let key = Key::new(PODS, "default", "web");
         Object::new(
             key,
             42,

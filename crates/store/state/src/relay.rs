@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use parking_lot::RwLock;
 
 use crate::interest::Interests;
@@ -18,7 +19,7 @@ pub trait History: Send + Sync + 'static {
     /// Events of a resource after a revision, oldest first, at most `max`.
     fn events_since(
         &self,
-        resource: &str,
+        resource: &ResourceId,
         after: Revision,
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld>;
@@ -33,7 +34,7 @@ impl History for Store {
 
     fn events_since(
         &self,
-        resource: &str,
+        resource: &ResourceId,
         after: Revision,
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld> {
@@ -105,7 +106,7 @@ impl History for RemoteHistory {
 
     fn events_since(
         &self,
-        _resource: &str,
+        _resource: &ResourceId,
         after: Revision,
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld> {
@@ -126,6 +127,7 @@ impl History for RemoteHistory {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kontiki_base::resources::PODS;
     use parking_lot::Mutex;
 
     use super::*;
@@ -146,7 +148,7 @@ mod tests {
     }
 
     fn event(revision: Revision) -> Event {
-        let key = Key::new("pods", "default", "web");
+        let key = Key::new(PODS, "default", "web");
         let bytes = Bytes::from_static(b"{}");
         Event {
             revision,
@@ -157,7 +159,7 @@ mod tests {
     }
 
     fn revisions(relay: &RemoteHistory, after: Revision) -> Vec<Revision> {
-        let events = relay.events_since("pods", after, 99).unwrap();
+        let events = relay.events_since(PODS, after, 99).unwrap();
         events.iter().map(|event| event.revision).collect()
     }
 
@@ -165,7 +167,7 @@ mod tests {
     fn duplicate_and_late_events_are_ignored() {
         let relay = RemoteHistory::starting_at(10);
         let calls = Arc::new(Calls::default());
-        let subscription = relay.listen(&Interest::resource("pods"), calls.clone());
+        let subscription = relay.listen(&Interest::resource(PODS), calls.clone());
         relay.publish(vec![event(12), event(11)], 15);
         assert_eq!(
             (relay.revision(), revisions(&relay, 10)),
@@ -183,10 +185,10 @@ mod tests {
     fn closed_history_reports_too_old() {
         let relay = RemoteHistory::starting_at(4);
         relay.publish(vec![event(5)], 5);
-        let gone = relay.events_since("pods", 3, 9).unwrap_err();
+        let gone = relay.events_since(PODS, 3, 9).unwrap_err();
         assert_eq!(gone, TooOld { oldest: 4 });
         assert_eq!(revisions(&relay, 4), [5]);
         relay.close();
-        assert!(relay.events_since("pods", 99, 9).is_err());
+        assert!(relay.events_since(PODS, 99, 9).is_err());
     }
 }

@@ -19,6 +19,12 @@ enum Pattern {
     Everything,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "invalid resource {0:?}: expected a form such as `secrets`, `widgets.example.com`, `*.apps`, `*.` or `*.*`"
+)]
+pub struct InvalidResource(String);
+
 impl Default for ResourceSet {
     /// Secrets.
     fn default() -> Self {
@@ -35,8 +41,8 @@ impl ResourceSet {
         Self(names.into_iter().map(exactly).collect())
     }
 
-    /// Parses names and wildcards. The error quotes the invalid one.
-    pub fn parse(names: &[String]) -> Result<Self, String> {
+    /// Parses names and wildcards.
+    pub fn parse(names: &[String]) -> Result<Self, InvalidResource> {
         names
             .iter()
             .map(|name| pattern(name))
@@ -96,16 +102,12 @@ fn exactly(name: &str) -> Pattern {
     Pattern::Name(name.to_owned(), needle)
 }
 
-fn pattern(text: &str) -> Result<Pattern, String> {
+fn pattern(text: &str) -> Result<Pattern, InvalidResource> {
     let is_label = |part: &str| {
         let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
         !part.is_empty() && part.len() <= 63 && part.bytes().all(plain)
     };
-    let invalid = || {
-        format!(
-            "invalid resource {text:?}: expected a form such as `secrets`, `widgets.example.com`, `*.apps`, `*.` or `*.*`"
-        )
-    };
+    let invalid = || InvalidResource(text.to_owned());
     match text {
         "*.*" => return Ok(Pattern::Everything),
         "*." => return Ok(Pattern::Core),
@@ -126,6 +128,7 @@ fn pattern(text: &str) -> Result<Pattern, String> {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kontiki_base::resources::ResourceId;
 
     use super::*;
     use crate::{Command, Header, Key, Op, Proposal};
@@ -137,7 +140,7 @@ mod tests {
 
     fn entry(resource: &str) -> Vec<u8> {
         let op = Op::Create {
-            key: Key::new(resource, "default", "x"),
+            key: Key::new(ResourceId::new(resource), "default", "x"),
             header: Header::default(),
             bytes: Bytes::from_static(b"{}"),
         };
@@ -188,7 +191,9 @@ mod tests {
         for bad in [
             "", "Secrets", "secrets.", ".apps", "*", "a..b", "*.*.*", "se crets", "**.apps",
         ] {
-            let error = ResourceSet::parse(&[bad.to_owned()]).unwrap_err();
+            let error = ResourceSet::parse(&[bad.to_owned()])
+                .unwrap_err()
+                .to_string();
             assert!(error.contains(&format!("{bad:?}")), "{error}");
         }
     }

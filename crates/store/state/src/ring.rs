@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kontiki_base::limits;
+use kontiki_base::resources::ResourceId;
 
 use crate::{Object, Revision};
 
@@ -127,7 +128,7 @@ impl Ring {
 /// The rings of all resources.
 #[derive(Debug, Default)]
 pub(crate) struct Rings {
-    rings: BTreeMap<Arc<str>, Ring>,
+    rings: BTreeMap<ResourceId, Ring>,
     /// The `floor` of resources that have no ring.
     floor: Revision,
 }
@@ -148,7 +149,7 @@ impl Rings {
                 self.evict_least_recent();
             }
             let ring = Ring::starting_at(self.floor);
-            self.rings.insert(Arc::clone(resource), ring);
+            self.rings.insert(resource.clone(), ring);
         }
         let ring = self
             .rings
@@ -161,7 +162,7 @@ impl Rings {
     /// watch misses an event unnoticed.
     fn evict_least_recent(&mut self) {
         let least_recent = self.rings.iter().min_by_key(|(_, ring)| ring.newest());
-        let least_recent = least_recent.map(|(resource, _)| Arc::clone(resource));
+        let least_recent = least_recent.map(|(resource, _)| resource.clone());
         if let Some(evicted) = least_recent.and_then(|resource| self.rings.remove(&resource)) {
             self.floor = self.floor.max(evicted.newest());
         }
@@ -176,7 +177,7 @@ impl Rings {
 
     pub(crate) fn since(
         &self,
-        resource: &str,
+        resource: &ResourceId,
         after: Revision,
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld> {
@@ -198,6 +199,7 @@ impl Rings {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kontiki_base::resources::{NODES, PODS};
 
     use super::*;
     use crate::{Header, Key};
@@ -208,7 +210,7 @@ mod tests {
 
     fn resource_event(resource: &str, revision: Revision, n_bytes: usize) -> Event {
         let bytes = Bytes::from(vec![b' '; n_bytes]);
-        let key = Key::new(resource, "default", "web");
+        let key = Key::new(ResourceId::new(resource), "default", "web");
         let object = Arc::new(Object::new(key, revision, 1, Header::default(), bytes));
         Event {
             revision,
@@ -224,11 +226,8 @@ mod tests {
         for revision in 11..=(limits::RING_EVENTS as u64 + 20) {
             rings.push(event(revision, 1));
         }
-        assert_eq!(
-            rings.since("pods", 10, 1).unwrap_err(),
-            TooOld { oldest: 20 }
-        );
-        assert_eq!(rings.since("pods", 20, 3).unwrap()[0].revision, 21);
+        assert_eq!(rings.since(PODS, 10, 1).unwrap_err(), TooOld { oldest: 20 });
+        assert_eq!(rings.since(PODS, 20, 3).unwrap()[0].revision, 21);
         let newest = limits::RING_EVENTS as u64 + 20;
         for n in 1..=20 {
             rings.push(event(newest + n, limits::OBJECT_BYTES));
@@ -237,7 +236,7 @@ mod tests {
         let kept = limits::RING_BYTES / (limits::OBJECT_BYTES + 256);
         assert_eq!(
             rings
-                .since("pods", newest + 20 - kept as u64, 99)
+                .since(PODS, newest + 20 - kept as u64, 99)
                 .unwrap()
                 .len(),
             kept
@@ -255,11 +254,22 @@ mod tests {
             rings.push(resource_event(&format!("{n}.example.com"), 4 + n, 1));
         }
         assert_eq!(rings.rings.len(), limits::RINGS);
-        assert_eq!(rings.since("gone", 1, 9).unwrap_err(), TooOld { oldest: 2 });
-        assert!(rings.since("gone", 2, 9).unwrap().is_empty());
-        assert_eq!(rings.since("pods", 0, 9).unwrap().len(), 2);
+        assert_eq!(
+            rings.since(&ResourceId::new("gone"), 1, 9).unwrap_err(),
+            TooOld { oldest: 2 }
+        );
+        assert!(
+            rings
+                .since(&ResourceId::new("gone"), 2, 9)
+                .unwrap()
+                .is_empty()
+        );
+        assert_eq!(rings.since(PODS, 0, 9).unwrap().len(), 2);
         rings.push(resource_event("gone", 4 + n_rings, 1));
-        assert_eq!(rings.since("gone", 3, 9).unwrap().len(), 1);
+        assert_eq!(
+            rings.since(&ResourceId::new("gone"), 3, 9).unwrap().len(),
+            1
+        );
         rings.validate(4 + n_rings).unwrap();
     }
 
@@ -267,14 +277,11 @@ mod tests {
     fn compaction_and_unknown_resources_share_the_floor() {
         let mut rings = Rings::starting_at(5);
         (6..=9).for_each(|revision| rings.push(event(revision, 1)));
-        assert!(rings.since("nodes", 5, 9).unwrap().is_empty());
+        assert!(rings.since(NODES, 5, 9).unwrap().is_empty());
         rings.compact(7);
-        assert_eq!(
-            rings.since("nodes", 6, 9).unwrap_err(),
-            TooOld { oldest: 7 }
-        );
-        assert_eq!(rings.since("pods", 6, 9).unwrap_err(), TooOld { oldest: 7 });
-        assert_eq!(rings.since("pods", 7, 9).unwrap().len(), 2);
-        assert!(rings.since("pods", 99, 9).unwrap().is_empty());
+        assert_eq!(rings.since(NODES, 6, 9).unwrap_err(), TooOld { oldest: 7 });
+        assert_eq!(rings.since(PODS, 6, 9).unwrap_err(), TooOld { oldest: 7 });
+        assert_eq!(rings.since(PODS, 7, 9).unwrap().len(), 2);
+        assert!(rings.since(PODS, 99, 9).unwrap().is_empty());
     }
 }

@@ -6,6 +6,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
+use kontiki_base::resources::ResourceId;
 
 use crate::tree::{Indexed, Path, PathRef, Tree, lookup};
 use crate::{INDEXED_FIELDS, Key, LogIndex, Object, Revision, Term};
@@ -13,7 +14,7 @@ use crate::{INDEXED_FIELDS, Key, LogIndex, Object, Revision, Term};
 /// All objects at one revision.
 #[derive(Debug, Clone, Default)]
 pub struct Snapshot {
-    pub(crate) trees: OrdMap<Arc<str>, Tree>,
+    pub(crate) trees: OrdMap<ResourceId, Tree>,
     pub(crate) owners: OrdSet<Indexed<Key>>,
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
@@ -54,7 +55,7 @@ impl Snapshot {
     }
 
     /// Like `get`, without allocating a `Key`.
-    pub fn find(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
+    pub fn find(&self, resource: &ResourceId, namespace: &str, name: &str) -> Option<Arc<Object>> {
         self.tree(resource)?.get(namespace, name).cloned()
     }
 
@@ -62,7 +63,7 @@ impl Snapshot {
     /// namespace and name.
     pub fn list<'a>(
         &'a self,
-        resource: &str,
+        resource: &ResourceId,
         namespace: Option<&'a str>,
         after: Option<(&'a str, &'a str)>,
     ) -> impl Iterator<Item = Arc<Object>> + use<'a> {
@@ -83,7 +84,7 @@ impl Snapshot {
     }
 
     /// Number of objects of a resource.
-    pub fn count(&self, resource: &str) -> usize {
+    pub fn count(&self, resource: &ResourceId) -> usize {
         self.tree(resource).map_or(0, |tree| tree.objects.len())
     }
 
@@ -98,7 +99,7 @@ impl Snapshot {
 
     /// Objects with a given value of a selectable field. Fields of `INDEXED_FIELDS` are looked up; for others, all objects are
     /// read.
-    pub fn by_field(&self, resource: &str, field: &str, value: &str) -> Vec<Arc<Object>> {
+    pub fn by_field(&self, resource: &ResourceId, field: &str, value: &str) -> Vec<Arc<Object>> {
         let Some(tree) = self.tree(resource) else {
             return Vec::new();
         };
@@ -121,7 +122,7 @@ impl Snapshot {
     }
 
     /// Resources that have objects, in order.
-    pub fn resources(&self) -> impl Iterator<Item = &Arc<str>> {
+    pub fn resources(&self) -> impl Iterator<Item = &ResourceId> {
         self.trees
             .iter()
             .filter(|(_, tree)| !tree.objects.is_empty())
@@ -133,7 +134,7 @@ impl Snapshot {
         self.trees.values().flat_map(|tree| tree.objects.values())
     }
 
-    pub(crate) fn tree(&self, resource: &str) -> Option<&Tree> {
+    pub(crate) fn tree(&self, resource: &ResourceId) -> Option<&Tree> {
         self.trees.get(resource)
     }
 
@@ -146,10 +147,7 @@ impl Snapshot {
     pub(crate) fn put(&mut self, object: &Arc<Object>, previous: Option<&Object>) {
         let tree = match self.trees.get_mut(&object.key.resource) {
             Some(tree) => tree,
-            None => self
-                .trees
-                .entry(Arc::clone(&object.key.resource))
-                .or_default(),
+            None => self.trees.entry(object.key.resource.clone()).or_default(),
         };
         tree.put(object, previous);
         let before = previous.map_or(&[][..], |previous| &previous.header.owners);

@@ -4,6 +4,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use kontiki_base::metrics::METRICS;
+use kontiki_base::resources::ResourceId;
 use parking_lot::RwLock;
 
 use crate::interest::Interests;
@@ -87,7 +88,7 @@ impl Store {
     /// Events of a resource after a revision, oldest first, at most `max`.
     pub fn events_since(
         &self,
-        resource: &str,
+        resource: &ResourceId,
         after: Revision,
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld> {
@@ -128,6 +129,7 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use bytes::Bytes;
+    use kontiki_base::resources::{NODES, PODS};
     use parking_lot::Mutex;
 
     use super::*;
@@ -165,7 +167,7 @@ mod tests {
     }
 
     fn create(namespace: &str, name: &str, node: &str) -> Op {
-        let key = Key::new("pods", namespace, name);
+        let key = Key::new(PODS, namespace, name);
         Op::Create {
             key,
             header: on_node(node),
@@ -176,7 +178,7 @@ mod tests {
     #[test]
     fn only_interested_subscribers_are_woken_once_per_apply() {
         let store = Store::default();
-        let pods = Interest::resource("pods");
+        let pods = Interest::resource(PODS);
         let node = |name: &str| Interest {
             field: Some((Arc::from("spec.nodeName"), Arc::from(name))),
             ..pods.clone()
@@ -210,7 +212,7 @@ mod tests {
         assert_eq!(calls(), [1, 1, 1, 0, 0, 0]);
         apply(&store, vec![create("a", "y", "")]);
         assert_eq!(calls(), [2, 2, 1, 0, 1, 0]);
-        let (key, pre) = (Key::new("pods", "a", "x"), Precondition::NONE);
+        let (key, pre) = (Key::new(PODS, "a", "x"), Precondition::NONE);
         let (header, bytes) = (on_node("n2"), Bytes::from_static(b"{}"));
         apply(
             &store,
@@ -249,7 +251,7 @@ mod tests {
 
     #[test]
     fn fan_out_notifies_in_batches_and_coalesces_applies() {
-        let (store, pods) = (Store::default(), Interest::resource("pods"));
+        let (store, pods) = (Store::default(), Interest::resource(PODS));
         let watches: Vec<_> = (0..100).map(|_| Arc::new(Watch::default())).collect();
         let listen = |watch: &Arc<Watch>| store.listen(&pods, watch.clone());
         let mut subscriptions: Vec<_> = watches.iter().map(listen).collect();
@@ -295,7 +297,7 @@ mod tests {
     fn replacing_the_state_wakes_all_subscribers_and_drops_history() {
         let store = Store::default();
         apply(&store, vec![create("a", "x", "")]);
-        let (calls, _subscription) = counted(&store, &Interest::resource("nodes"));
+        let (calls, _subscription) = counted(&store, &Interest::resource(NODES));
         let position = StatePosition {
             revision: 50,
             compacted: 0,
@@ -306,7 +308,7 @@ mod tests {
         assert_eq!(calls.load(Ordering::SeqCst), 1);
         assert_eq!(store.revision(), 50);
         assert_eq!(
-            store.events_since("pods", 1, 9).unwrap_err(),
+            store.events_since(PODS, 1, 9).unwrap_err(),
             TooOld { oldest: 50 }
         );
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use serde::de::{Deserialize, Deserializer};
 
 use crate::intern;
@@ -16,6 +17,12 @@ pub(crate) fn unique<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::
 /// Decodes and interns a string that many objects contain.
 pub(crate) fn interned<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
     <&str>::deserialize(from).map(|text| intern::pool().intern(text))
+}
+
+/// Decodes a resource id, and interns that of a custom resource.
+pub(crate) fn resource<'de, D: Deserializer<'de>>(from: D) -> Result<ResourceId, D::Error> {
+    let intern = |text: &str| intern::pool().intern(text);
+    <&str>::deserialize(from).map(|text| ResourceId::with_allocator(text, intern))
 }
 
 pub(crate) fn interned_list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Arc<str>>, D::Error> {

@@ -4,6 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use kontiki_base::resources::SECRETS;
 use kontiki_state::resource_set::ResourceSet;
 use kontiki_state::{Header, Key, Object};
 
@@ -41,13 +42,7 @@ fn golden_plain_and_encrypted_records_decode() {
         ..Header::default()
     };
     let bytes = Bytes::from_static(br#"{"metadata":{"name":"web"}}"#);
-    let object = Object::new(
-        Key::new("secrets", "default", "web"),
-        300,
-        12,
-        header,
-        bytes,
-    );
+    let object = Object::new(Key::new(SECRETS, "default", "web"), 300, 12, header, bytes);
     let key = state::record::key(&object.key);
     for (name, by) in [
         ("v1-object.bin", &fresh),

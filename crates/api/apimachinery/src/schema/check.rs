@@ -356,6 +356,7 @@ fn bytes(text: &mut String) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::{DEPLOYMENTS, ResourceId, SERVICES};
     use kontiki_kinds::by_resource;
     use serde_json::json;
 
@@ -363,7 +364,7 @@ mod tests {
 
     fn checked(resource: &str, mut value: Value) -> (Result<Checked, Error>, Value) {
         let result = check(
-            crate::schema::for_test(by_resource(resource).unwrap()),
+            crate::schema::for_test(by_resource(&ResourceId::new(resource)).unwrap()),
             &mut value,
         );
         (result, value)
@@ -479,7 +480,7 @@ mod tests {
         );
         let mut applied = key;
         check_applied(
-            crate::schema::for_test(by_resource("deployments.apps").unwrap()),
+            crate::schema::for_test(by_resource(DEPLOYMENTS).unwrap()),
             &mut applied,
         )
         .unwrap();
@@ -509,7 +510,7 @@ mod tests {
         assert_eq!(since(&checked("services", status.clone()).1), UNSET);
         let mut applied = status;
         check_applied(
-            crate::schema::for_test(by_resource("services").unwrap()),
+            crate::schema::for_test(by_resource(SERVICES).unwrap()),
             &mut applied,
         )
         .unwrap();

@@ -219,6 +219,7 @@ fn list_kind(rule: ListRule) -> ListKind {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::DEPLOYMENTS;
     use kontiki_kinds::{KINDS, by_resource};
 
     use super::super::Merge;
@@ -237,7 +238,7 @@ mod tests {
 
     #[test]
     fn lists_have_upstream_merge_rules() {
-        let schema = crate::schema::for_test(by_resource("deployments.apps").unwrap());
+        let schema = crate::schema::for_test(by_resource(DEPLOYMENTS).unwrap());
         let at = |path: &[&str]| schema.at_path(path).unwrap().list().unwrap();
         let containers = at(&["spec", "template", "spec", "containers"]);
         assert_eq!(containers.kind, list_kind(ListRule::Map(&["name"])));

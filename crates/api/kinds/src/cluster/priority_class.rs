@@ -7,14 +7,14 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{default_if_null, int, object_mut, text};
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
-use kontiki_base::resources::PRIORITY_CLASSES;
+use kontiki_base::resources::{PRIORITY_CLASSES, ResourceId};
 use kontiki_scheme::admission::{AdmissionContext, Denied, ObjectReader};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
 use crate::validation::validate_immutable;
 
-pub const RESOURCE: &str = PRIORITY_CLASSES;
+pub const RESOURCE: &ResourceId = PRIORITY_CLASSES;
 
 /// Names with this prefix are reserved for the system classes.
 const SYSTEM_PREFIX: &str = "system-";

@@ -7,12 +7,13 @@ use kontiki_apimachinery::json::{list, object_mut, text};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::port_number;
+use kontiki_base::resources::ResourceId;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new};
 
-pub const RESOURCE: &str = kontiki_base::resources::API_SERVICES;
+pub const RESOURCE: &ResourceId = kontiki_base::resources::API_SERVICES;
 /// Upstream's default of `spec.service.port`.
 const DEFAULT_PORT: i64 = 443;
 const MAX_GROUP_PRIORITY: i32 = 20_000;

@@ -3,9 +3,10 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
+use kontiki_base::resources::ResourceId;
 use kontiki_cel::{CompileError, Environment, Program, Type};
 
-pub const CLAIMS: &str = kontiki_base::resources::RESOURCE_CLAIMS;
+pub const CLAIMS: &ResourceId = kontiki_base::resources::RESOURCE_CLAIMS;
 /// The finalizer of an allocated claim.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// The annotation of a claim created from a template, with the claim's name in the pod's `resourceClaims`.

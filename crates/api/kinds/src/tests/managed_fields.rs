@@ -1,5 +1,6 @@
 //! The `managedFields` entries that updates and server-side apply produce.
 
+use kontiki_base::resources::ResourceId;
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_scheme::managed_fields::{FieldManager, equal_ignoring_timestamps};
 use serde_json::{Value, json};
@@ -13,7 +14,7 @@ fn writer<'a>(resource: &str, manager: &'a str, time: &'a str) -> FieldManager<'
 }
 
 fn kind(resource: &str) -> &'static Kind {
-    by_resource(resource).unwrap()
+    by_resource(&ResourceId::new(resource)).unwrap()
 }
 
 fn status_writer<'a>(resource: &str, manager: &'a str, time: &'a str) -> FieldManager<'a> {

@@ -3,6 +3,10 @@
 use std::collections::BTreeSet;
 
 use kontiki_apimachinery::pod::resources::is_hugepages;
+use kontiki_base::resources::{
+    CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, PODS, REPLICATION_CONTROLLERS, RESOURCE_QUOTAS,
+    ResourceId, SECRETS, SERVICES,
+};
 
 /// The quota resources of pods, except for huge pages and extended resources.
 pub(super) const POD_RESOURCES: [&str; 11] = [
@@ -32,40 +36,40 @@ const CLAIM_RESOURCES: [&str; 3] = [
 /// The infix between a storage class name and a quota resource.
 pub(super) const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
 /// Resources whose count had a name of its own before `count/` was introduced.
-const ALIASED: [&str; 4] = [
-    "replicationcontrollers",
-    "resourcequotas",
-    "secrets",
-    "configmaps",
+const ALIASED: [&ResourceId; 4] = [
+    REPLICATION_CONTROLLERS,
+    RESOURCE_QUOTAS,
+    SECRETS,
+    CONFIG_MAPS,
 ];
 
 /// The quota resource for the number of a resource's objects.
-pub(super) fn count_of(resource: &str) -> String {
+pub(super) fn count_of(resource: &ResourceId) -> String {
     format!("count/{resource}")
 }
 
 /// The legacy name for the same count, if there is one.
-pub(super) fn alias_of(resource: &str) -> Option<&str> {
+pub(super) fn alias_of(resource: &ResourceId) -> Option<&str> {
     ALIASED.contains(&resource).then_some(resource)
 }
 
 /// The subset of `names` that objects of `resource` count against.
 pub fn matching_names<'a>(
-    resource: &str,
+    resource: &ResourceId,
     names: impl Iterator<Item = &'a str>,
 ) -> BTreeSet<&'a str> {
     names.filter(|name| matches(resource, name)).collect()
 }
 
-fn matches(resource: &str, name: &str) -> bool {
+fn matches(resource: &ResourceId, name: &str) -> bool {
     match resource {
-        "pods" => {
+        PODS => {
             POD_RESOURCES.contains(&name)
                 || is_hugepages(without_requests_prefix(name))
                 || is_extended_resource(name)
         }
-        "services" => SERVICE_RESOURCES.contains(&name),
-        "persistentvolumeclaims" => {
+        SERVICES => SERVICE_RESOURCES.contains(&name),
+        PERSISTENT_VOLUME_CLAIMS => {
             let class_resource = name.split_once(STORAGE_CLASS).map(|(_, rest)| rest);
             CLAIM_RESOURCES.contains(&name)
                 || matches!(
@@ -88,12 +92,12 @@ fn is_extended_resource(name: &str) -> bool {
 }
 
 /// The API resources whose objects count against any of `names`.
-pub fn counted_resources<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<String> {
-    const TYPED: [&str; 3] = ["pods", "services", "persistentvolumeclaims"];
+pub fn counted_resources<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<ResourceId> {
+    const TYPED: [&ResourceId; 3] = [PODS, SERVICES, PERSISTENT_VOLUME_CLAIMS];
     let resource = |name: &str| {
-        let typed = TYPED.iter().find(|resource| matches(resource, name));
-        let counted_resource = name.strip_prefix("count/").or_else(|| alias_of(name));
-        typed.copied().or(counted_resource).map(str::to_owned)
+        let mut named = TYPED.into_iter().chain(ALIASED);
+        let named = named.find(|resource| matches(resource, name)).cloned();
+        named.or_else(|| name.strip_prefix("count/").map(ResourceId::new))
     };
     names.filter_map(resource).collect()
 }

@@ -1,5 +1,6 @@
 //! Usage, charging and scopes of quotas.
 
+use kontiki_base::resources::{PODS, ResourceId, SERVICES};
 use serde_json::json;
 
 use super::*;
@@ -29,8 +30,8 @@ fn update(
     new: &Value,
     old: Option<&Value>,
 ) -> Result<Vec<Charge>, String> {
-    let new = OwnedSubject::decode(resource, new);
-    let old = old.map(|old| OwnedSubject::decode(resource, old));
+    let new = OwnedSubject::decode(&ResourceId::new(resource), new);
+    let old = old.map(|old| OwnedSubject::decode(&ResourceId::new(resource), old));
     let change = Change {
         new: new.subject(),
         old: old.as_ref().map(OwnedSubject::subject),
@@ -73,7 +74,7 @@ fn usage_matches_upstream() {
         ("secrets", json!({}), "count/secrets=1 secrets=1"),
         ("jobs.batch", json!({}), "count/jobs.batch=1"),
     ] {
-        let usage = OwnedSubject::decode(resource, &object).subject().usage(NOW_MS);
+        let usage = OwnedSubject::decode(&ResourceId::new(resource), &object).subject().usage(NOW_MS);
         assert_eq!(formatted(&usage), expected, "{object}");
     }
 }
@@ -245,12 +246,12 @@ fn scopes_select_pods() {
         (scopes(json!(["CrossNamespacePodAffinity"])), &high, false),
     ] {
         let quota = quota(spec.clone(), json!({}), json!({}));
-        let pod = OwnedSubject::decode("pods", pod);
+        let pod = OwnedSubject::decode(PODS, pod);
         assert_eq!(pod.subject().is_in_scope(&quota), expected, "{spec}");
     }
     let scoped = quota(scopes(json!(["BestEffort"])), json!({}), json!({}));
     assert!(
-        !OwnedSubject::decode("services", &json!({}))
+        !OwnedSubject::decode(SERVICES, &json!({}))
             .subject()
             .is_in_scope(&scoped)
     );
@@ -266,7 +267,8 @@ fn quota_names_map_to_counted_resources() {
         "configmaps",
         "requests.example.com/gpu",
     ];
-    let counted: Vec<String> = counted_resources(names.into_iter()).into_iter().collect();
+    let counted = counted_resources(names.into_iter());
+    let counted: Vec<&str> = counted.iter().map(|id| id.as_str()).collect();
     assert_eq!(
         counted,
         [

@@ -8,6 +8,7 @@ use kontiki_apimachinery::pod::resources::is_hugepages;
 use kontiki_apimachinery::pod::totals::{Amounts, limits, parse_list, requests};
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time;
+use kontiki_base::resources::ResourceId;
 use kontiki_kinds::core::persistent_volume_claim::CLASS_ANNOTATION;
 
 use super::names::{self, STORAGE_CLASS, count_of};
@@ -19,7 +20,7 @@ fn number(n: usize) -> Quantity {
 }
 
 /// The usage of an object that is only counted.
-pub(super) fn object_count_usage(resource: &str) -> Amounts {
+pub(super) fn object_count_usage(resource: &ResourceId) -> Amounts {
     let alias = names::alias_of(resource).map(str::to_owned);
     alias
         .into_iter()

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources::ResourceId;
 use serde_json::Value;
 
 use super::rules::Rules;
@@ -17,7 +18,7 @@ use crate::managed_fields::fieldset::FieldSet;
 pub struct Definition {
     pub uid: Box<str>,
     /// The name of the CRD, which is also the resource id: `crontabs.stable.example.com`.
-    pub resource: Arc<str>,
+    pub resource: ResourceId,
     /// The revision of the CRD. Objects with a later revision were pruned and defaulted by its schemas.
     pub revision: u64,
     pub group: Box<str>,
@@ -64,7 +65,7 @@ impl Definition {
         Self {
             versions: versions.collect(),
             uid: meta.uid().into(),
-            resource: meta.name().into(),
+            resource: ResourceId::new(meta.name()),
             revision,
             group,
             kind,

@@ -3,10 +3,10 @@
 //! A `BuiltIn` is borrowed by a static, so it cannot hold a `OnceLock` itself. The caches live in a lock-free table instead,
 //! indexed by the kind's address.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::OnceLock;
 
 use kontiki_apimachinery::schema::Schema;
-use kontiki_base::status::qualified;
+use kontiki_base::resources::ResourceId;
 
 use super::BuiltIn;
 use crate::managed_fields::fieldset::FieldSet;
@@ -18,7 +18,7 @@ static CACHES: [OnceLock<Cache>; CAPACITY] = [const { OnceLock::new() }; CAPACIT
 
 pub(super) struct Cache {
     kind: &'static BuiltIn,
-    pub resource: Arc<str>,
+    pub resource: ResourceId,
     pub api_version: String,
     pub has_protobuf: OnceLock<bool>,
     pub schema: OnceLock<Schema>,
@@ -37,7 +37,7 @@ impl Cache {
     fn new(kind: &'static BuiltIn) -> Self {
         Self {
             kind,
-            resource: qualified(kind.group, kind.plural).into(),
+            resource: ResourceId::from_parts(kind.group, kind.plural),
             api_version: match kind.group {
                 "" => kind.version.to_owned(),
                 group => format!("{group}/{}", kind.version),

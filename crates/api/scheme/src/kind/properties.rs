@@ -1,10 +1,9 @@
 //! The names and basic properties of a kind.
 
-use std::sync::Arc;
-
 use kontiki_apimachinery::names::NameRule;
 use kontiki_apimachinery::schema::Schema;
 use kontiki_apimachinery::{names, protobuf, schema};
+use kontiki_base::resources::ResourceId;
 use serde_json::Value;
 
 use super::cache::Cache;
@@ -172,7 +171,7 @@ impl Kind {
     }
 
     /// The resource id used in state keys and messages: `pods`, `deployments.apps`. All versions of a kind share it.
-    pub fn resource(&self) -> &Arc<str> {
+    pub fn resource(&self) -> &ResourceId {
         match self.stored() {
             Self::BuiltIn(kind) => &Cache::get(kind).resource,
             Self::Custom(kind) => &kind.definition.resource,

@@ -82,7 +82,10 @@ impl Entries {
         if updates.count() <= MAX_UPDATE_MANAGERS {
             return self.0;
         }
-        let mut managers = managed::decode(self.0).unwrap_or_default();
+        // Entries that do not decode cannot be merged, so the list stays as it is.
+        let Some(mut managers) = managed::decode(self.0.clone()) else {
+            return self.0;
+        };
         managed::cap(&mut managers);
         managed::encode(managers)
     }

@@ -31,7 +31,7 @@ impl Plugin for LimitRanger {
     }
 
     fn mutate_sync(&self, request: &Request<'_>, new: &mut Value) -> Result<(), Status> {
-        if &**request.target.kind.resource() == resources::PODS {
+        if request.target.kind.resource() == resources::PODS {
             let mut budget = Budget::for_defaults();
             for range in request.all_in_namespace::<LimitRange>(resources::LIMIT_RANGES)? {
                 budget.charge(limit_ranger::size_of_defaults(new, &range))?;
@@ -46,7 +46,7 @@ impl Plugin for LimitRanger {
             return Ok(());
         }
         for range in request.all_in_namespace::<LimitRange>(resources::LIMIT_RANGES)? {
-            let checked = match &**request.target.kind.resource() {
+            let checked = match request.target.kind.resource() {
                 resources::PODS => limit_ranger::check_pod(new, &range),
                 _ => limit_ranger::check_claim(new, &range),
             };

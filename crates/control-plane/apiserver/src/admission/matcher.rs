@@ -1,5 +1,6 @@
 //! Declares the requests that a plugin checks: operations on a resource or subresource.
 
+use kontiki_base::resources::ResourceId;
 use kontiki_scheme::kind::Subresource;
 
 use super::{Operation, Request};
@@ -8,25 +9,25 @@ use super::{Operation, Request};
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct OperationMatcher {
     operations: &'static [Operation],
-    resource: &'static str,
+    resource: &'static ResourceId,
     subresource: Option<Subresource>,
 }
 
 impl OperationMatcher {
-    pub(super) const fn create(resource: &'static str) -> Self {
+    pub(super) const fn create(resource: &'static ResourceId) -> Self {
         Self::operations(&[Operation::Create], resource)
     }
 
-    pub(super) const fn update(resource: &'static str) -> Self {
+    pub(super) const fn update(resource: &'static ResourceId) -> Self {
         Self::operations(&[Operation::Update], resource)
     }
 
     /// Matches creates and updates.
-    pub(super) const fn write(resource: &'static str) -> Self {
+    pub(super) const fn write(resource: &'static ResourceId) -> Self {
         Self::operations(&[Operation::Create, Operation::Update], resource)
     }
 
-    const fn operations(operations: &'static [Operation], resource: &'static str) -> Self {
+    const fn operations(operations: &'static [Operation], resource: &'static ResourceId) -> Self {
         Self {
             operations,
             resource,
@@ -46,7 +47,7 @@ impl OperationMatcher {
 impl Request<'_> {
     /// Whether any entry of `table` matches the request.
     pub(super) fn matches_any(&self, table: &[OperationMatcher]) -> bool {
-        let resource = &**self.target.kind.resource();
+        let resource = self.target.kind.resource();
         table.iter().any(|matcher| {
             matcher.operations.contains(&self.operation)
                 && matcher.subresource == self.target.subresource

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use futures::future::BoxFuture;
 use kontiki_apimachinery::json::decode;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_base::resources;
+use kontiki_base::resources::{self, ResourceId};
 use kontiki_base::status::Status;
 use kontiki_policy::pod_security::{Level, PodView, Policy, Standard, Violations, evaluate};
 use kontiki_scheme::kind::Subresource;
@@ -20,7 +20,7 @@ const PREFIX: &str = "pod-security.kubernetes.io/";
 const MAX_PODS_TO_CHECK: usize = 3000;
 
 /// Resources with pod templates, and the JSON pointer to the template.
-const TEMPLATES: [(&str, &str); 8] = [
+const TEMPLATES: [(&ResourceId, &str); 8] = [
     (resources::REPLICATION_CONTROLLERS, "/spec/template"),
     (resources::POD_TEMPLATES, "/template"),
     (resources::REPLICA_SETS, "/spec/template"),
@@ -39,7 +39,7 @@ impl Plugin for PodSecurity {
             return false;
         }
         let subresource = request.target.subresource;
-        match &**request.target.kind.resource() {
+        match request.target.kind.resource() {
             resources::NAMESPACES => subresource.is_none(),
             resources::PODS => !is_ignored(subresource) && has_policy(request),
             resource => {
@@ -57,7 +57,7 @@ impl Plugin for PodSecurity {
         let Some(new) = new else {
             return Box::pin(std::future::ready(Ok(())));
         };
-        let result = match &**request.target.kind.resource() {
+        let result = match request.target.kind.resource() {
             resources::NAMESPACES => namespace(request, new, effects),
             resources::PODS => pod(request, new, effects),
             resource => {
@@ -69,7 +69,7 @@ impl Plugin for PodSecurity {
     }
 }
 
-fn template_pointer(resource: &str) -> Option<&'static str> {
+fn template_pointer(resource: &ResourceId) -> Option<&'static str> {
     let (_, pointer) = TEMPLATES.iter().find(|(name, _)| *name == resource)?;
     Some(pointer)
 }
@@ -136,7 +136,7 @@ fn pod(request: &Request<'_>, new: &Value, effects: &mut Effects) -> Result<(), 
     Ok(())
 }
 
-fn template(request: &Request<'_>, resource: &str, new: &Value, effects: &mut Effects) {
+fn template(request: &Request<'_>, resource: &ResourceId, new: &Value, effects: &mut Effects) {
     let template = template_pointer(resource).and_then(|pointer| new.pointer(pointer));
     let (Some(template), Some(policy)) = (template, policy_of_namespace(request, effects)) else {
         return;

@@ -27,10 +27,10 @@ pub(super) struct ResourceQuotas;
 
 impl Plugin for ResourceQuotas {
     fn handles(&self, request: &Request<'_>) -> bool {
-        let resource = &**request.target.kind.resource();
+        let resource = request.target.kind.resource();
         let counts = match (request.operation, request.target.subresource) {
             (Operation::Create, None) => {
-                !matches!(resource, resources::EVENTS | "events.events.k8s.io")
+                !matches!(resource.as_str(), "events" | "events.events.k8s.io")
             }
             // Only updates of these resources can increase usage.
             (Operation::Update, None) => matches!(

@@ -138,7 +138,11 @@ fn mirror_pod_violation(pod: &Value) -> Option<&'static str> {
         items(&pod["spec"]["volumes"]).flat_map(|volume| items(&volume["projected"]["sources"]));
     if !account_name(pod).is_empty() {
         Some("a mirror pod may not reference service accounts")
-    } else if PodReferences::find(pod).names("secrets").next().is_some() {
+    } else if PodReferences::find(pod)
+        .names(resources::SECRETS)
+        .next()
+        .is_some()
+    {
         Some("a mirror pod may not reference secrets")
     } else if sources.any(|source| source["serviceAccountToken"].is_object()) {
         Some("a mirror pod may not use ServiceAccountToken volume projections")

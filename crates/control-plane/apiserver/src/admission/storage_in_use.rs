@@ -25,7 +25,7 @@ impl Plugin for StorageObjectInUseProtection {
     }
 
     fn mutate_sync(&self, request: &Request<'_>, new: &mut Value) -> Result<(), Status> {
-        let finalizer = match &**request.target.kind.resource() {
+        let finalizer = match request.target.kind.resource() {
             resources::PERSISTENT_VOLUME_CLAIMS => PVC_PROTECTION_FINALIZER,
             resources::PERSISTENT_VOLUMES => PV_PROTECTION_FINALIZER,
             _ => VAC_PROTECTION_FINALIZER,

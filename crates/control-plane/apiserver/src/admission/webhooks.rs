@@ -14,7 +14,7 @@ use call::{CallError, WebhookResponse};
 use configuration::{Configuration, Webhook};
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
-use kontiki_base::resources;
+use kontiki_base::resources::{self, ResourceId};
 use kontiki_base::status::Status;
 use serde_json::Value;
 
@@ -38,7 +38,7 @@ pub(super) struct Mutating;
 pub(super) struct Validating;
 
 /// All configurations, in the order of their names.
-fn configurations(request: &Request<'_>, resource: &str) -> Vec<Arc<Configuration>> {
+fn configurations(request: &Request<'_>, resource: &ResourceId) -> Vec<Arc<Configuration>> {
     let snapshot = request.server.store().snapshot();
     snapshot
         .list(resource, None, None)
@@ -46,7 +46,7 @@ fn configurations(request: &Request<'_>, resource: &str) -> Vec<Arc<Configuratio
         .collect()
 }
 
-fn has_any(request: &Request<'_>, resource: &str) -> bool {
+fn has_any(request: &Request<'_>, resource: &ResourceId) -> bool {
     request.server.store().snapshot().count(resource) > 0 && !matching::is_exempt(request)
 }
 

@@ -25,9 +25,8 @@ use crate::request::{Target, User};
 /// The annotation of a record whose object was too large, as in upstream's truncating backend.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
 
-/// The annotation of a record that lacks an object which the policy demands, because it is encrypted on disk and the log is
-/// not.
-const SEALED: &str = "kontiki.io/sealed-at-rest";
+/// Marks a record whose object is omitted because its resource is encrypted at rest, and the audit log is not.
+const OMITTED_AS_ENCRYPTED: &str = "kontiki.io/sealed-at-rest";
 
 /// A handle to a request's audit record. It does nothing if the request is not audited.
 #[derive(Clone, Default)]
@@ -98,9 +97,9 @@ impl AuditContext {
         decision.map_or(Level::None, |decision| decision.level)
     }
 
-    fn update_state(&self, update_state: impl FnOnce(&mut State)) {
+    fn update_state(&self, update: impl FnOnce(&mut State)) {
         if let Some(record) = &self.0 {
-            update_state(&mut record.state.lock());
+            update(&mut record.state.lock());
         }
     }
 
@@ -112,9 +111,9 @@ impl AuditContext {
     }
 
     /// Sets the verb and target, and evaluates the policy. Later calls do nothing.
-    pub fn set_attributes(&self, about: impl FnOnce() -> AuditAttributes) {
+    pub fn set_attributes(&self, attributes: impl FnOnce() -> AuditAttributes) {
         if let Some(record) = &self.0 {
-            record.decide(about, true);
+            record.decide(attributes, true);
         }
     }
 
@@ -202,12 +201,12 @@ impl AuditContext {
     /// Records a request that failed authentication: one event, at the same stage as in upstream.
     pub fn record_unauthenticated(
         &self,
-        about: impl FnOnce() -> AuditAttributes,
+        attributes: impl FnOnce() -> AuditAttributes,
         status: &Status,
         message: &str,
     ) {
         if let Some(record) = &self.0 {
-            record.decide(about, false);
+            record.decide(attributes, false);
             let mut tree = failure(status.http_code(), &status.to_json());
             tree["message"] = message.into();
             let mut state = record.state.lock();
@@ -239,12 +238,12 @@ impl State {
 }
 
 impl Record {
-    fn decide(&self, about: impl FnOnce() -> AuditAttributes, emit_received: bool) {
+    fn decide(&self, attributes: impl FnOnce() -> AuditAttributes, emit_received: bool) {
         let mut state = self.state.lock();
         if state.decision.is_some() {
             return;
         }
-        let AuditAttributes { verb, target } = about();
+        let AuditAttributes { verb, target } = attributes();
         let path = self.received.uri.split('?').next().unwrap_or_default();
         let user = self.received.user.as_ref();
         let mut decision = self.auditor.policy.decide(&RequestInfo {
@@ -256,10 +255,13 @@ impl Record {
             path,
             resource: target.as_ref().map(resource_of),
         });
-        let is_sealed = |target: &Target| self.auditor.encrypted.contains(target.kind.resource());
-        if decision.level > Level::Metadata && target.as_ref().is_some_and(is_sealed) {
+        let is_encrypted =
+            |target: &Target| self.auditor.encrypted.contains(target.kind.resource());
+        if decision.level > Level::Metadata && target.as_ref().is_some_and(is_encrypted) {
             decision.level = Level::Metadata;
-            state.annotations.push((SEALED.into(), "true".into()));
+            state
+                .annotations
+                .push((OMITTED_AS_ENCRYPTED.into(), "true".into()));
         }
         state.decision = Some(decision);
         state.object_ref = target.as_ref().map(object_ref);
@@ -271,11 +273,11 @@ impl Record {
 
     fn complete(&self, code: u16, status: Option<&Value>, stage: Stage) {
         // A request that failed before its target was known is recorded as a non-resource request.
-        let about = || AuditAttributes {
+        let attributes = || AuditAttributes {
             verb: "post".into(),
             target: None,
         };
-        self.decide(about, true);
+        self.decide(attributes, true);
         let mut state = self.state.lock();
         if std::mem::replace(&mut state.is_complete, true) {
             return;

@@ -16,6 +16,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use bytes::Bytes;
 use kontiki_apimachinery::time;
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::{Header, Key, Object, Op, Precondition, Revision, Snapshot};
 use serde::{Deserialize, Serialize};
@@ -29,7 +30,7 @@ use crate::server::ApiServer;
 use crate::watch::relay::GATEWAY_PREFIX;
 
 /// The resource under which records are stored. The API does not serve it.
-pub const RESOURCE: &str = "revocations.internal";
+pub const RESOURCE: &ResourceId = kontiki_base::resources::REVOCATIONS;
 /// Prefix of the common name in a node's certificate.
 pub const NODE_PREFIX: &str = "system:node:";
 /// The path at which a gateway polls for [`Changes`]. The query is the revision up to which it has seen all records.

@@ -8,7 +8,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use kontiki_apimachinery::meta::Meta;
-use kontiki_base::resources;
+use kontiki_base::resources::{self, ResourceId};
 use kontiki_policy::rbac::RequestAttributes;
 use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
@@ -234,8 +234,9 @@ impl NodeAttributes<'_> {
             "persistentvolumes" => self.mounts_volume(name),
             "volumeattachments" => self.attaches(name),
             _ => {
+                let id = ResourceId::new(resource);
                 self.pods().any(|pod| {
-                    self.is_in_namespace(&pod) && PodReferences::cached(&pod).has(resource, name)
+                    self.is_in_namespace(&pod) && PodReferences::cached(&pod).has(&id, name)
                 }) || (resource == "secrets" && self.volume_secret(name))
             }
         };
@@ -263,7 +264,7 @@ impl NodeAttributes<'_> {
         let claims = self.pods().flat_map(|pod| {
             let references = PodReferences::cached(&pod);
             let claims: Vec<String> = references
-                .names("persistentvolumeclaims")
+                .names(resources::PERSISTENT_VOLUME_CLAIMS)
                 .map(str::to_owned)
                 .collect();
             claims
@@ -317,7 +318,7 @@ impl NodeAttributes<'_> {
 }
 
 /// The objects in its namespace that a pod refers to, as (resource, name).
-pub(crate) struct PodReferences(BTreeSet<(&'static str, String)>);
+pub(crate) struct PodReferences(BTreeSet<(&'static ResourceId, String)>);
 
 impl PodReferences {
     /// Cached per revision of the pod. Empty for a mirror pod, because the node creates those itself.
@@ -328,10 +329,14 @@ impl PodReferences {
             let mut references = Self::find(&value);
             if is_mirror {
                 references.0.clear();
-            } else if references.names("serviceaccounts").next().is_none() {
+            } else if references
+                .names(resources::SERVICE_ACCOUNTS)
+                .next()
+                .is_none()
+            {
                 references
                     .0
-                    .insert(("serviceaccounts", "default".to_owned()));
+                    .insert((resources::SERVICE_ACCOUNTS, "default".to_owned()));
             }
             Ok::<_, Infallible>(references)
         };
@@ -343,9 +348,9 @@ impl PodReferences {
     pub(crate) fn find(pod: &Value) -> Self {
         let mut references = Self(BTreeSet::new());
         let spec = &pod["spec"];
-        references.add("serviceaccounts", &spec["serviceAccountName"]);
+        references.add(resources::SERVICE_ACCOUNTS, &spec["serviceAccountName"]);
         for secret in items(&spec["imagePullSecrets"]) {
-            references.add("secrets", &secret["name"]);
+            references.add(resources::SECRETS, &secret["name"]);
         }
         items(&spec["volumes"]).for_each(|volume| references.volume(volume, pod));
         for list in ["initContainers", "containers", "ephemeralContainers"] {
@@ -355,15 +360,15 @@ impl PodReferences {
     }
 
     fn volume(&mut self, volume: &Value, pod: &Value) {
-        self.add("configmaps", &volume["configMap"]["name"]);
-        self.add("secrets", &volume["secret"]["secretName"]);
+        self.add(resources::CONFIG_MAPS, &volume["configMap"]["name"]);
+        self.add(resources::SECRETS, &volume["secret"]["secretName"]);
         self.add(
-            "persistentvolumeclaims",
+            resources::PERSISTENT_VOLUME_CLAIMS,
             &volume["persistentVolumeClaim"]["claimName"],
         );
         for source in items(&volume["projected"]["sources"]) {
-            self.add("configmaps", &source["configMap"]["name"]);
-            self.add("secrets", &source["secret"]["name"]);
+            self.add(resources::CONFIG_MAPS, &source["configMap"]["name"]);
+            self.add(resources::SECRETS, &source["secret"]["name"]);
         }
         // Volume sources from before CSI contain the names of their secrets.
         for driver in [
@@ -374,44 +379,47 @@ impl PodReferences {
             "scaleIO",
             "storageos",
         ] {
-            self.add("secrets", &volume[driver]["secretRef"]["name"]);
+            self.add(resources::SECRETS, &volume[driver]["secretRef"]["name"]);
         }
-        self.add("secrets", &volume["csi"]["nodePublishSecretRef"]["name"]);
-        self.add("secrets", &volume["azureFile"]["secretName"]);
+        self.add(
+            resources::SECRETS,
+            &volume["csi"]["nodePublishSecretRef"]["name"],
+        );
+        self.add(resources::SECRETS, &volume["azureFile"]["secretName"]);
         if volume["ephemeral"].is_object() {
             let claim = format!(
                 "{}-{}",
                 Meta::new(pod).name(),
                 volume["name"].as_str().unwrap_or_default()
             );
-            self.0.insert(("persistentvolumeclaims", claim));
+            self.0.insert((resources::PERSISTENT_VOLUME_CLAIMS, claim));
         }
     }
 
     fn container(&mut self, container: &Value) {
         for variable in items(&container["env"]) {
             let from = &variable["valueFrom"];
-            self.add("configmaps", &from["configMapKeyRef"]["name"]);
-            self.add("secrets", &from["secretKeyRef"]["name"]);
+            self.add(resources::CONFIG_MAPS, &from["configMapKeyRef"]["name"]);
+            self.add(resources::SECRETS, &from["secretKeyRef"]["name"]);
         }
         for from in items(&container["envFrom"]) {
-            self.add("configmaps", &from["configMapRef"]["name"]);
-            self.add("secrets", &from["secretRef"]["name"]);
+            self.add(resources::CONFIG_MAPS, &from["configMapRef"]["name"]);
+            self.add(resources::SECRETS, &from["secretRef"]["name"]);
         }
     }
 
-    fn add(&mut self, resource: &'static str, name: &Value) {
+    fn add(&mut self, resource: &'static ResourceId, name: &Value) {
         if let Some(name) = name.as_str().filter(|name| !name.is_empty()) {
             self.0.insert((resource, name.to_owned()));
         }
     }
 
-    fn has(&self, resource: &str, name: &str) -> bool {
+    fn has(&self, resource: &ResourceId, name: &str) -> bool {
         self.names(resource).any(|other| other == name)
     }
 
     /// The names of the referenced objects of one resource.
-    pub(crate) fn names(&self, resource: &str) -> impl Iterator<Item = &str> {
+    pub(crate) fn names(&self, resource: &ResourceId) -> impl Iterator<Item = &str> {
         let of_resource = self.0.iter().filter(move |(other, _)| *other == resource);
         of_resource.map(|(_, name)| name.as_str())
     }

@@ -122,10 +122,13 @@ impl NodeWrite<'_> {
         self.owned_by_node(pod)?;
         let references = PodReferences::find(pod);
         for (resource, what) in [
-            ("serviceaccounts", "a service account"),
-            ("secrets", "secrets"),
-            ("configmaps", "configmaps"),
-            ("persistentvolumeclaims", "persistentvolumeclaims"),
+            (resources::SERVICE_ACCOUNTS, "a service account"),
+            (resources::SECRETS, "secrets"),
+            (resources::CONFIG_MAPS, "configmaps"),
+            (
+                resources::PERSISTENT_VOLUME_CLAIMS,
+                "persistentvolumeclaims",
+            ),
         ] {
             if references.names(resource).next().is_some() {
                 let message = format!("node {node:?} can not create pods that reference {what}");

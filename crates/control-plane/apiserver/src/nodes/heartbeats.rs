@@ -23,7 +23,7 @@ const LEASE_SECONDS: u32 = 40;
 impl ApiServer {
     /// Synthesizes the Lease of a node that does not renew one itself.
     pub(crate) fn node_lease(&self, target: &Target) -> Option<Arc<Object>> {
-        if &**target.kind.resource() != resources::LEASES || target.namespace != NAMESPACE {
+        if target.kind.resource() != resources::LEASES || target.namespace != NAMESPACE {
             return None;
         }
         let node = self
@@ -63,7 +63,7 @@ impl ApiServer {
         options: &ListOptions,
         mut page: Page,
     ) -> Result<Page, Status> {
-        let is_here = &**target.kind.resource() == resources::LEASES
+        let is_here = target.kind.resource() == resources::LEASES
             && matches!(target.namespace.as_str(), "" | NAMESPACE);
         if !is_here || !page.continue_.is_empty() {
             return Ok(page);
@@ -90,7 +90,7 @@ impl ApiServer {
 
     /// Updates `lastHeartbeatTime` in the conditions of a Node. Other objects are returned unchanged.
     pub(crate) fn with_heartbeat(&self, object: Arc<Object>) -> Arc<Object> {
-        if &*object.key.resource != resources::NODES {
+        if object.key.resource != resources::NODES {
             return object;
         }
         let Some(heartbeat_ms) = self.heartbeat_ms(&object.key.name) else {

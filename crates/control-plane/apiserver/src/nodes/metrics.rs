@@ -13,6 +13,7 @@ use http_body_util::Empty;
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_kinds::metrics::node_metrics;
@@ -160,7 +161,7 @@ impl Subject {
 
 /// The nodes or pods of a target, each with the name of its node.
 fn subjects(snapshot: &Snapshot, target: &Target) -> Vec<(Subject, String)> {
-    let resource = target.kind.plural();
+    let resource = &ResourceId::new(target.kind.plural());
     let namespace = (!target.namespace.is_empty()).then_some(target.namespace.as_str());
     let objects: Vec<Arc<Object>> = match target.name.as_str() {
         "" => snapshot.list(resource, namespace, None).collect(),

@@ -280,6 +280,7 @@ fn bad_request(message: impl Into<String>) -> Status {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::PODS;
     use kontiki_kinds::built_in;
     use serde_json::json;
 
@@ -290,7 +291,7 @@ mod tests {
     }
 
     fn patched(original: &Value, patch: &Value) -> Result<Value, Status> {
-        let kind = built_in::by_resource("pods").unwrap();
+        let kind = built_in::by_resource(PODS).unwrap();
         let mut document = original.clone();
         apply(Shape::new(kind.schema()), &mut document, patch)?;
         Ok(document)

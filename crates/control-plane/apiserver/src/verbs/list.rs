@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_base::limits;
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::{Reason, Status};
 use kontiki_replication::Lane;
 use kontiki_state::{Header, Key, Object, Op, Precondition, Revision};
@@ -31,7 +32,7 @@ const TOO_OLD: &str = "The provided continue parameter is too old to display a c
                        inconsistent list - objects that were created, modified, or deleted between the time the \
                        first chunk was returned and now may show up in the list.";
 /// A resource that is created and deleted immediately, just to increase the revision.
-const REVISION_BUMP: &str = "moments.internal";
+const REVISION_BUMP: &ResourceId = kontiki_base::resources::REVISION_BUMPS;
 
 impl ApiServer {
     /// Reads a page of a collection.
@@ -195,7 +196,7 @@ fn whole_list(view: View, target: &Target, token: Option<PageToken>) -> Page {
         revision: view.revision(),
         items: Items::unread(Remainder {
             view,
-            resource: Arc::clone(target.kind.resource()),
+            resource: target.kind.resource().clone(),
             namespace: (!target.namespace.is_empty()).then(|| target.namespace.clone()),
             after: token.map(|token| (token.namespace, token.name)),
         }),

@@ -2,6 +2,7 @@
 
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::Meta;
+use kontiki_base::resources::SECRETS;
 use kontiki_base::status::{Cause, Details, Reason, Status};
 use kontiki_scheme::kind::Subresource;
 use kontiki_scheme::managed_fields::{Shape, duplicate_keys};
@@ -91,8 +92,8 @@ impl ApiServer {
     ) -> Result<Value, Status> {
         let invalid = |new: &Value, error: String| {
             // Unlike upstream, this does not show patched Secrets, because error messages end up in logs.
-            let tree = match &**target.kind.resource() {
-                "secrets" => "<secret>".to_owned(),
+            let tree = match target.kind.resource() {
+                SECRETS => "<secret>".to_owned(),
                 _ => new.to_string(),
             };
             let message = format!("Invalid value: {tree:?}: {error}");

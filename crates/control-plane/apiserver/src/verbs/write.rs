@@ -78,7 +78,7 @@ impl ApiServer {
             .await?;
         if let Some((idx, failure)) = first_failure(&results) {
             return match (&ops[idx], failure) {
-                (Op::Check { key, .. }, failure) if *key.resource == *CRD_RESOURCE => {
+                (Op::Check { key, .. }, failure) if key.resource == CRD_RESOURCE => {
                     Err(definition_unavailable(failure))
                 }
                 (Op::Check { key, .. }, OpResult::NotFound) => Err(namespace_not_found(&key.name)),

@@ -53,10 +53,10 @@ impl ApiServer {
     /// Starts a feed of all events of a kind.
     pub async fn feed(&self, kind: &Kind, start: Start) -> Result<Feed, Status> {
         let permit = self.0.watches.try_acquire(None)?;
-        let resource = Arc::clone(kind.resource());
+        let resource = kind.resource().clone();
         let woken = Arc::new(Notify::new());
         let waker = Arc::clone(&woken);
-        let interest = Interest::resource(Arc::clone(&resource));
+        let interest = Interest::resource(resource.clone());
         let wake = Arc::new(move || waker.notify_one());
         let subscription = self.store().subscribe(&interest, wake);
         let since = |after| self.store().events_since(&resource, after, 1);

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures::task::AtomicWaker;
 use kontiki_base::limits;
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_scheme::kind::Kind;
@@ -23,7 +24,7 @@ use crate::request::{Target, WatchEvent};
 /// Reads and filters the events of one watch.
 pub(crate) struct WatchReader {
     history: Arc<dyn History>,
-    resource: Arc<str>,
+    resource: ResourceId,
     namespace: Option<String>,
     selection: Selection,
     single: Option<(String, String)>,
@@ -92,11 +93,11 @@ async fn wake_all(mut crowd: FanOut) {
 
 impl WatchReader {
     pub(crate) fn new(history: Arc<dyn History>, target: &Target, selection: Selection) -> Self {
-        let resource = Arc::clone(target.kind.resource());
+        let resource = target.kind.resource().clone();
         let single = selection.single(target);
         let namespace = (!target.namespace.is_empty()).then(|| target.namespace.clone());
         let interest = Interest {
-            resource: Some(Arc::clone(&resource)),
+            resource: Some(resource.clone()),
             namespace: single
                 .as_ref()
                 .map(|(ns, _)| ns.as_str())

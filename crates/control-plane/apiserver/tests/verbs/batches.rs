@@ -2,6 +2,7 @@
 
 use kontiki_apiserver::testing::{self, MemoryStore, admin, collection, create, jane, object, pod};
 use kontiki_apiserver::{ApiServer, Body, DeleteOptions, Operation, Outcome, WriteOptions};
+use kontiki_base::resources::CLUSTER_IP_CLAIMS;
 use kontiki_base::status::{Reason, Status};
 use serde_json::{Value, json};
 
@@ -249,12 +250,7 @@ async fn addresses_are_claimed_in_the_same_transaction() {
     .await;
     let ip = |value: &Value| value["spec"]["clusterIP"].as_str().unwrap().to_owned();
     assert_ne!(ip(&values[0]), ip(&values[1]));
-    let claim = |ip: &str| {
-        server
-            .store()
-            .snapshot()
-            .find("clusterips.internal", "", ip)
-    };
+    let claim = |ip: &str| server.store().snapshot().find(CLUSTER_IP_CLAIMS, "", ip);
     assert!(claim(&ip(&values[0])).is_some() && claim(&ip(&values[1])).is_some());
     let fixed = |name: &str| {
         let mut service = service(name);

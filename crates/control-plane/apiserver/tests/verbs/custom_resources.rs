@@ -7,6 +7,7 @@ use kontiki_apiserver::{
     ApiServer, Body, FieldValidation, ListOptions, PatchType, Target, WatchEvent, WatchOptions,
     WriteOptions, convert_item,
 };
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::{Reason, Status};
 use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_scheme::kind::Subresource;
@@ -378,7 +379,7 @@ async fn terminating_definition_rejects_creates() {
     assert!(
         server
             .kinds()
-            .by_resource("crontabs.stable.example.com")
+            .by_resource(&ResourceId::new("crontabs.stable.example.com"))
             .is_none()
     );
 }

@@ -2,6 +2,7 @@
 
 use kontiki_apiserver::testing::{self, MemoryStore, admin, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, WriteOptions};
+use kontiki_base::resources::ResourceId;
 use kontiki_base::status::{Reason, Status};
 use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
@@ -176,11 +177,11 @@ async fn eviction_rechecks_budget_after_conflict() {
     let stored = server
         .store()
         .snapshot()
-        .find(BUDGETS, "default", "web")
+        .find(&ResourceId::new(BUDGETS), "default", "web")
         .unwrap();
     let mut taken = stored.value();
     taken["status"]["disruptionsAllowed"] = json!(0);
-    let kind = kontiki_kinds::by_resource(BUDGETS).unwrap();
+    let kind = kontiki_kinds::by_resource(&ResourceId::new(BUDGETS)).unwrap();
     memory.overtake_next(kontiki_state::Proposal::batch(vec![
         kontiki_registry::testing::update_op(kind, stored.revision, taken),
     ]));

@@ -2,6 +2,7 @@
 
 use kontiki_apiserver::testing::{self, MemoryStore, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, Body, Operation, Outcome, WriteOptions};
+use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_registry::testing::component;
@@ -61,7 +62,7 @@ async fn concurrent_creates_on_two_replicas_never_exceed_quota() {
         }
     }
     assert_eq!(n_created, 10);
-    assert_eq!(server.store().snapshot().count("pods"), 10);
+    assert_eq!(server.store().snapshot().count(PODS), 10);
     assert_eq!(
         used(&server).await,
         json!({"pods": "10", "count/pods": "10"})
@@ -94,7 +95,9 @@ async fn create_rechecks_quota_after_conflict() {
     let server = testing::server_over(memory.clone()).await;
     quota(&server, json!({"pods": "1"})).await;
     let snapshot = server.store().snapshot();
-    let stored = snapshot.find(QUOTAS, "default", "q").unwrap();
+    let stored = snapshot
+        .find(&ResourceId::new(QUOTAS), "default", "q")
+        .unwrap();
     let mut taken = stored.value();
     taken["metadata"]
         .as_object_mut()
@@ -109,7 +112,7 @@ async fn create_rechecks_quota_after_conflict() {
     memory.overtake_next(kontiki_state::Proposal::batch(vec![update]));
     let status = create_error(&server, "pods", "default", pod("p")).await;
     assert!(is_exceeded(&status), "{status}");
-    assert_eq!(server.store().snapshot().count("pods"), 0);
+    assert_eq!(server.store().snapshot().count(PODS), 0);
 }
 
 #[tokio::test]

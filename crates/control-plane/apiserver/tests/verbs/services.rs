@@ -2,6 +2,7 @@
 
 use kontiki_apiserver::testing::{self, MemoryStore, collection, create, object};
 use kontiki_apiserver::{ApiServer, Options};
+use kontiki_base::resources::{CLUSTER_IP_CLAIMS, NODE_PORT_CLAIMS};
 use kontiki_base::status::Reason;
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Op, Precondition, Proposal};
@@ -59,7 +60,7 @@ async fn final_status_update_conflicts_if_claim_was_removed() {
     terminating["metadata"]["finalizers"] = json!([]);
     let ip = created["spec"]["clusterIP"].as_str().unwrap();
     memory.overtake_next(Proposal::batch(vec![Op::Delete {
-        key: Key::new("clusterips.internal", "", ip),
+        key: Key::new(CLUSTER_IP_CLAIMS, "", ip),
         pre: Precondition::NONE,
     }]));
     let status = web.clone().with(Subresource::Status);
@@ -81,7 +82,7 @@ async fn headless_and_external_services_have_no_address() {
     );
     let external = create(&server, "services", "default", external).await;
     assert!(external["spec"].get("clusterIP").is_none(), "{external}");
-    assert_eq!(server.store().snapshot().count("clusterips.internal"), 0);
+    assert_eq!(server.store().snapshot().count(CLUSTER_IP_CLAIMS), 0);
 }
 
 #[tokio::test]
@@ -95,19 +96,21 @@ async fn node_ports_follow_the_type() {
     assert!((30000..=32767).contains(&port(0)));
     assert_ne!(port(0), port(1));
     assert_eq!(port(1), port(2), "UDP and TCP share a node port");
-    assert_eq!(server.store().snapshot().count("nodeports.internal"), 2);
+    assert_eq!(server.store().snapshot().count(NODE_PORT_CLAIMS), 2);
     let taken = service(
         "b",
-        json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port(0)}]}),
+        json!({"type": "NodePort", "ports": [
+            {"name": "a", "port": 80}, {"name": "b", "port": 81, "nodePort": port(0)},
+        ]}),
     );
     let status = create_error(&server, "services", "default", taken).await;
-    assert_contains(&status, "spec.ports[0].nodePort: Invalid value");
+    assert_contains(&status, "spec.ports[1].nodePort: Invalid value");
     assert_contains(&status, "provided port is already allocated");
     let a = object("services", "default", "a");
     let plain = merge(&server, &a, json!({"spec": {"type": "ClusterIP"}})).await;
     assert!(plain["spec"]["ports"][0].get("nodePort").is_none());
-    assert_eq!(server.store().snapshot().count("nodeports.internal"), 0);
-    assert_eq!(server.store().snapshot().count("clusterips.internal"), 1);
+    assert_eq!(server.store().snapshot().count(NODE_PORT_CLAIMS), 0);
+    assert_eq!(server.store().snapshot().count(CLUSTER_IP_CLAIMS), 1);
 }
 
 #[tokio::test]
@@ -184,7 +187,7 @@ async fn dual_stack_follows_policy_and_cluster_ranges() {
     };
     assert!(ip(&created, 0).starts_with("10.96.") && ip(&created, 1).starts_with("fd00:1::"));
     assert_eq!(created["spec"]["clusterIP"], ip(&created, 0).as_str());
-    let claims = |n| assert_eq!(server.store().snapshot().count("clusterips.internal"), n);
+    let claims = |n| assert_eq!(server.store().snapshot().count(CLUSTER_IP_CLAIMS), n);
     claims(2);
     // The second address is released, and allocated again.
     let a = object("services", "default", "a");

@@ -7,6 +7,7 @@ use kontiki_apiserver::PatchType::Merge;
 use kontiki_apiserver::testing::{self, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, WatchEvent, WatchOptions, WatchStream};
 use kontiki_base::limits::RING_BYTES;
+use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::Command;
 use serde_json::json;
@@ -206,7 +207,7 @@ async fn idle_watch_survives_ring_overflow() {
         let content = json!({"data": {"x": "x".repeat(SIZE + n)}});
         merge(&server, &busy, content).await;
     }
-    let past = server.store().events_since("configmaps", start, 1);
+    let past = server.store().events_since(CONFIG_MAPS, start, 1);
     assert!(past.is_err(), "the ring has passed where the watch began");
     let name = json!({"metadata": {"name": "quiet"}});
     let created = create(&server, "configmaps", "default", name).await;

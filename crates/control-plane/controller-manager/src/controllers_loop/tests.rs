@@ -3,6 +3,9 @@
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
+use kontiki_base::resources::{
+    CONFIG_MAPS, EVENTS, NODES, PODS, REPLICA_SETS, ResourceId, SERVICES,
+};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{ApiRequest, Settings, Write};
 use kontiki_registry::testing::{fixture_writer, ready};
@@ -65,7 +68,7 @@ impl LocalStore {
 
     async fn create(&self, resource: &str, object: Value) {
         let write = Write::Create {
-            resource: resource.into(),
+            resource: ResourceId::new(resource),
             object,
             report: None,
             ownership: kontiki_registry::Ownership::AllFields,
@@ -80,7 +83,7 @@ impl LocalStore {
     async fn make_ready(&self, name: &str) {
         loop {
             let snapshot = self.store.snapshot();
-            let node = snapshot.find("nodes", "", name).unwrap();
+            let node = snapshot.find(NODES, "", name).unwrap();
             let mut value = node.value();
             value["status"] = json!({
                 "allocatable": {"cpu": "64", "memory": "64Gi", "pods": "200"},
@@ -167,9 +170,9 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
         .await;
         backend.settle().await;
         let snapshot = backend.store.snapshot();
-        assert_eq!(snapshot.by_field("pods", "spec.nodeName", "n1").len(), 100);
+        assert_eq!(snapshot.by_field(PODS, "spec.nodeName", "n1").len(), 100);
         let reasons: Vec<String> = snapshot
-            .list("events", Some("default"), None)
+            .list(EVENTS, Some("default"), None)
             .map(|event| event.value()["reason"].as_str().unwrap().to_owned())
             .collect();
         for (reason, count) in [
@@ -225,10 +228,10 @@ async fn new_leader_reconciles_during_its_relist() {
     };
     let has_orphan = || {
         let snapshot = backend.store.snapshot();
-        snapshot.find("configmaps", "default", "orphan").is_some()
+        snapshot.find(CONFIG_MAPS, "default", "orphan").is_some()
     };
     let scenario = async {
-        while backend.store.snapshot().count("replicasets.apps") == 0 {
+        while backend.store.snapshot().count(REPLICA_SETS) == 0 {
             tokio::task::yield_now().await;
         }
         assert!(has_orphan(), "the relist should still be in progress");
@@ -261,7 +264,7 @@ async fn ca_rotation_is_published_without_a_resync() {
         let service = backend
             .store
             .snapshot()
-            .find("services", "default", "kubernetes");
+            .find(SERVICES, "default", "kubernetes");
         service.unwrap().value()["metadata"]["annotations"][AUTHORITIES_ANNOTATION].clone()
     };
     let scenario = async {
@@ -307,7 +310,10 @@ async fn crd_established_during_a_refresh_is_not_missed() {
         is_due.store(1, Ordering::SeqCst);
         assert!(backend.establish(ROUTES));
         backend.settle().await;
-        let class = backend.store.snapshot().find(CLASSES, "", "kontiki");
+        let class = backend
+            .store
+            .snapshot()
+            .find(&ResourceId::new(CLASSES), "", "kontiki");
         assert!(class.is_some(), "the GatewayClass should be created");
     };
     tokio::select! {
@@ -367,7 +373,7 @@ fn previous_pod_state_is_mapped_after_label_changes_and_deletion() {
             ..Header::default()
         };
         let bytes = b"{}".as_slice().into();
-        Object::new(Key::new("pods", "default", "web"), 1, 1, header, bytes)
+        Object::new(Key::new(PODS, "default", "web"), 1, 1, header, bytes)
     };
     let pending = pod("Pending", "web", false);
     assert!(maps_to_same_keys(&pending, &pod("Running", "web", false)));

@@ -1,5 +1,6 @@
 //! The writes of scheduling decisions, and their field managers.
 
+use kontiki_base::resources::{NODES, PODS, ResourceId};
 use kontiki_kinds::by_resource;
 use kontiki_registry::testing::{component, create_op, ready};
 use kontiki_registry::{Actor, header_of, render};
@@ -14,7 +15,7 @@ fn with_pod() -> (State, PodRef) {
     let mut pod = json!({"apiVersion": "v1", "kind": "Pod",
         "metadata": {"name": "web", "namespace": "default", "uid": "u1", "generation": 1},
         "spec": {"containers": [{"name": "c", "image": "i"}]}, "status": {"phase": "Pending"}});
-    let kind = by_resource("pods").unwrap();
+    let kind = by_resource(PODS).unwrap();
     FieldManager::new(kind, "kube-controller-manager", "2026-01-01T00:00:00Z")
         .update(None, &mut pod);
     let op = create_op(kind, pod);
@@ -40,7 +41,7 @@ fn apply(state: &mut State, index: u64, ops: Vec<Op>) {
 
 /// The manager and subresource of each `managedFields` entry of the pod.
 fn managers(state: &State) -> Vec<(String, String)> {
-    let pod = state.snapshot().find("pods", "default", "web").unwrap();
+    let pod = state.snapshot().find(PODS, "default", "web").unwrap();
     let pod = pod.value();
     let entries = pod["metadata"]["managedFields"].as_array().unwrap();
     let text = |entry: &Value, field: &str| entry[field].as_str().unwrap_or_default().to_owned();
@@ -52,7 +53,7 @@ fn managers(state: &State) -> Vec<(String, String)> {
 
 /// Asserts that a pod written by the fast path equals the result of encoding it in full.
 fn assert_canonical(pod: &Object) {
-    let kind = by_resource("pods").unwrap();
+    let kind = by_resource(PODS).unwrap();
     let whole = render(
         pod.key.clone(),
         header_of(kind, &pod.value()),
@@ -74,7 +75,7 @@ fn scheduler_manages_its_condition_but_not_the_binding() {
         victims: Vec::new(),
     };
     let generation = |state: &State| {
-        let pod = state.snapshot().find("pods", "default", "web").unwrap();
+        let pod = state.snapshot().find(PODS, "default", "web").unwrap();
         pod.value()["status"]["conditions"][0]["observedGeneration"].clone()
     };
     let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &waits)).ops;
@@ -91,7 +92,7 @@ fn scheduler_manages_its_condition_but_not_the_binding() {
     apply(&mut state, 3, ops);
     assert_eq!(managers(&state), before);
     assert_eq!(generation(&state), Value::Null, "left to the node");
-    let pod = state.snapshot().find("pods", "default", "web").unwrap();
+    let pod = state.snapshot().find(PODS, "default", "web").unwrap();
     assert_eq!(pod.header.field("spec.nodeName"), Some("n1"));
 }
 
@@ -105,7 +106,7 @@ fn binding_clears_the_nominated_node() {
         victims: Vec::new(),
     };
     let nominated = |state: &State| {
-        let pod = state.snapshot().find("pods", "default", "web").unwrap();
+        let pod = state.snapshot().find(PODS, "default", "web").unwrap();
         pod.value()["status"].get("nominatedNodeName").cloned()
     };
     let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &preempts)).ops;
@@ -118,13 +119,13 @@ fn binding_clears_the_nominated_node() {
     let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     apply(&mut state, 3, ops);
     assert_eq!(nominated(&state), None);
-    assert_canonical(&state.snapshot().find("pods", "default", "web").unwrap());
+    assert_canonical(&state.snapshot().find(PODS, "default", "web").unwrap());
 }
 
 #[test]
 fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     const CLAIMS: &str = "resourceclaims.resource.k8s.io";
-    let kind = by_resource(CLAIMS).unwrap();
+    let kind = by_resource(&ResourceId::new(CLAIMS)).unwrap();
     let allocation = json!({"devices": {"results": []}});
     let claims = [
         ("shared", allocation),
@@ -166,7 +167,10 @@ fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     let (ops, refused) = ready(allocate(&mut scheduler(&state, 0), &mut groups[1]));
     assert_eq!((ops.len(), refused.len()), (2, 0));
     apply(&mut state, 2, ops);
-    let shared = state.snapshot().find(CLAIMS, "default", "shared").unwrap();
+    let shared = state
+        .snapshot()
+        .find(&ResourceId::new(CLAIMS), "default", "shared")
+        .unwrap();
     let shared = shared.value();
     let consumers = shared["status"]["reservedFor"].as_array().unwrap().iter();
     let names: Vec<&Value> = consumers.map(|it| &it["name"]).collect();
@@ -178,7 +182,7 @@ fn binding_copies_the_zone_label_of_the_node() {
     let (mut state, pod) = with_pod();
     let zone = "topology.kubernetes.io/zone";
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": {zone: "z1"}}});
-    let kind = by_resource("nodes").unwrap();
+    let kind = by_resource(NODES).unwrap();
     let op = create_op(kind, node);
     apply(&mut state, 2, vec![op]);
     let bind = Decision::Bind {
@@ -187,7 +191,7 @@ fn binding_copies_the_zone_label_of_the_node() {
     };
     let ops = ready(place(&mut scheduler(&state, 1_767_225_601_000), &bind)).ops;
     apply(&mut state, 3, ops);
-    let pod = state.snapshot().find("pods", "default", "web").unwrap();
+    let pod = state.snapshot().find(PODS, "default", "web").unwrap();
     assert_eq!(pod.value()["metadata"]["labels"], json!({zone: "z1"}));
     assert_eq!(pod.header.label(zone), Some("z1"));
     assert_canonical(&pod);

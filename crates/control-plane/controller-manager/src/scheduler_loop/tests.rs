@@ -1,10 +1,11 @@
-//! Bindings whose outcome is unknown for a long time, or that wait for volumes: their resources must not be given to others.
-//! Also many large bindings.
+//! Tests of the scheduler's loop: a pod keeps its reservation while its binding is in flight or waits for volumes, and large
+//! batches of bindings are split.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
 use kontiki_base::clock::Clock;
+use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::by_resource;
 use kontiki_registry::testing::create_op;
 use kontiki_replication::ReadError;
@@ -16,7 +17,7 @@ use super::*;
 use crate::sweep::SLICE_SIZE;
 use crate::testing::{LEADER_TERM, TERM, options};
 
-/// The fate of the first binding. A second pod is created while it is in flight.
+/// What happens to the first binding. A second pod is created while it is in flight.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FirstBinding {
     /// Its outcome is reported as unknown, and it takes effect after the next proposal.
@@ -49,7 +50,7 @@ fn apply(store: &Store, index: &AtomicU64, proposal: Proposal) -> Vec<OpResult> 
 }
 
 fn create(resource: &str, object: Value) -> Op {
-    let kind = by_resource(resource).unwrap();
+    let kind = by_resource(&ResourceId::new(resource)).unwrap();
     create_op(kind, object)
 }
 
@@ -86,7 +87,7 @@ impl DelayingStore {
     }
 
     /// Replaces the state, as a follower does after falling behind.
-    fn install_a_snapshot(&self) {
+    fn install_snapshot(&self) {
         let snapshot = self.store.snapshot();
         let origin = StatePosition {
             index: snapshot.index(),
@@ -128,7 +129,7 @@ impl ReplicatedStore for DelayingStore {
             if !binds {
                 // The pending pod has its condition; now there are free resources.
                 let results = this.apply(proposal);
-                let (key, pre) = (Key::new("pods", "default", "old"), Precondition::NONE);
+                let (key, pre) = (Key::new(PODS, "default", "old"), Precondition::NONE);
                 this.apply(Proposal::batch(vec![Op::Delete { key, pre }]));
                 return Ok(results);
             }
@@ -143,7 +144,7 @@ impl ReplicatedStore for DelayingStore {
                 *held() = Some(proposal);
                 return Err(ProposeError::Unknown);
             }
-            this.install_a_snapshot();
+            this.install_snapshot();
             tokio::time::sleep(Duration::from_secs(5)).await;
             Ok(this.apply(proposal))
         })
@@ -196,7 +197,7 @@ impl ReplicatedStore for ReactingStore {
 /// The names of the pods that are bound to `n1`.
 fn bound(store: &Store) -> Vec<String> {
     let snapshot = store.snapshot();
-    let pods = snapshot.by_field("pods", "spec.nodeName", "n1");
+    let pods = snapshot.by_field(PODS, "spec.nodeName", "n1");
     pods.iter().map(|pod| pod.key.name.to_string()).collect()
 }
 
@@ -328,10 +329,7 @@ async fn nothing_is_bound_before_the_initial_list_completes() {
     let backend = ReactingStore::new(elsewhere.chain(rivals).collect(), |_| Vec::new());
     run_scheduler(backend.clone()).await;
     assert_eq!(bound(&backend.store), ["z-old"]);
-    let waiting = backend
-        .store
-        .snapshot()
-        .find("pods", "default", "a-waiting");
+    let waiting = backend.store.snapshot().find(PODS, "default", "a-waiting");
     let condition = &waiting.unwrap().value()["status"]["conditions"][0];
     assert_eq!(condition["reason"], "Unschedulable");
 }

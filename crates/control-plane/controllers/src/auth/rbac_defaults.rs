@@ -8,10 +8,8 @@ mod policy;
 #[cfg(test)]
 mod tests;
 
-use std::sync::Arc;
-
 use k8s_openapi::api::rbac::v1::{PolicyRule, Subject};
-use kontiki_base::resources::NAMESPACES;
+use kontiki_base::resources::{NAMESPACES, ResourceId};
 use kontiki_policy::rbac::{GROUP, missing};
 use policy::{DefaultRole, defaults};
 use serde_json::{Value, json};
@@ -59,13 +57,13 @@ fn reserved_namespace(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
         .collect()
 }
 
-fn resource(default: &DefaultRole, plural: &str) -> Arc<str> {
+fn resource(default: &DefaultRole, plural: &str) -> ResourceId {
     let scope = if default.namespace.is_empty() {
         "cluster"
     } else {
         ""
     };
-    format!("{scope}{plural}.{GROUP}").into()
+    ResourceId::from_parts(GROUP, &format!("{scope}{plural}"))
 }
 
 fn metadata(default: &DefaultRole, name: &str) -> Value {
@@ -116,7 +114,10 @@ fn ensure_role(view: &View<'_>, default: &DefaultRole, plan: &mut Plan) {
                 return;
             }
             let existing: Vec<PolicyRule> =
-                serde_json::from_value(object["rules"].clone()).unwrap_or_default();
+                match kontiki_apimachinery::json::decode(object.get("rules")) {
+                    Ok(rules) => rules,
+                    Err(error) => return (view.on_decode_error)(&error.into()),
+                };
             let absent = missing(&existing, &default.rules);
             if !absent.is_empty() {
                 let rules = existing.into_iter().chain(absent).collect::<Vec<_>>();

@@ -34,7 +34,7 @@ impl Controller for ResourceQuotaController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![RESOURCE_QUOTAS => unless_settled, "" => affected_quotas]
+        watches![RESOURCE_QUOTAS => unless_settled, _ => affected_quotas]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {
@@ -121,7 +121,7 @@ fn unless_settled(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 
 /// Maps an object to the quotas of its namespace if its change may have reduced their usage.
 fn affected_quotas(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let (resource, namespace) = (&*object.key.resource, &*object.key.namespace);
+    let (resource, namespace) = (&object.key.resource, &*object.key.namespace);
     if namespace.is_empty() {
         return Vec::new();
     }
@@ -154,7 +154,7 @@ fn count(view: &View<'_>, quota: &Stored<ResourceQuota>) -> Result<Amounts, Erro
         }
     };
     for resource in quota::counted_resources(names()) {
-        match resource.as_str() {
+        match &resource {
             PODS => {
                 for pod in view.list::<Pod>(namespace)? {
                     count(&Subject::Pod(&pod));
@@ -189,6 +189,7 @@ fn to_quantities(amounts: &Amounts) -> BTreeMap<String, ApiQuantity> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::ResourceId;
     use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal, State};
 
     use super::*;
@@ -198,7 +199,7 @@ mod tests {
             .iter()
             .map(|(field, value)| ((*field).into(), (*value).into()));
         Op::Create {
-            key: Key::new(resource, "default", name),
+            key: Key::new(ResourceId::new(resource), "default", name),
             header: Header {
                 uid: name.into(),
                 fields: fields.collect(),
@@ -226,7 +227,7 @@ mod tests {
             create("configmaps", "m", &[]),
         ];
         apply(&mut state, objects.to_vec());
-        let gone = state.snapshot().find("pods", "default", "gone").unwrap();
+        let gone = state.snapshot().find(PODS, "default", "gone").unwrap();
         let delete = Op::Delete {
             key: gone.key.clone(),
             pre: Precondition::NONE,
@@ -237,7 +238,11 @@ mod tests {
             crate::framework::testing::with_view(&snapshot, |view| affected_quotas(view, object))
                 == [WorkKey::new("default", "q")]
         };
-        let stored = |resource: &str, name: &str| snapshot.find(resource, "default", name).unwrap();
+        let stored = |resource: &str, name: &str| {
+            snapshot
+                .find(&ResourceId::new(resource), "default", name)
+                .unwrap()
+        };
         assert!(!counts(&stored("pods", "runs")));
         assert!(counts(&stored("pods", "ended")));
         assert!(counts(&gone));

@@ -3,7 +3,7 @@
 
 use k8s_openapi::api::scheduling::v1::PriorityClass;
 use k8s_openapi::{Metadata, Resource};
-use kontiki_base::resources::{INGRESS_CLASSES, STORAGE_CLASSES};
+use kontiki_base::resources::{INGRESS_CLASSES, PRIORITY_CLASSES, STORAGE_CLASSES};
 use kontiki_kinds::cluster::priority_class;
 use serde::Serialize;
 
@@ -21,7 +21,7 @@ impl Controller for BuiltInClasses {
 
     fn watches(&self) -> &'static [Watch] {
         watches![
-            priority_class::RESOURCE => singleton_key,
+            PRIORITY_CLASSES => singleton_key,
             INGRESS_CLASSES => singleton_key,
             STORAGE_CLASSES => singleton_key,
         ]

@@ -32,7 +32,7 @@ impl Controller for ClusterDns {
         let mut plan = Plan::default();
         let missing = view.snapshot.find(SERVICES, NAMESPACE, NAME).is_none();
         if missing && namespace_is_active(view, NAMESPACE) {
-            plan.create(&service(&view.settings.cluster_dns_ip));
+            plan.create(&service(&view.settings.service_cidr.dns_ip().to_string()));
         }
         Ok(plan)
     }
@@ -40,7 +40,7 @@ impl Controller for ClusterDns {
 
 fn if_kube_dns(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let key = &object.key;
-    let is_relevant = match &*key.resource {
+    let is_relevant = match &key.resource {
         NAMESPACES => &*key.name == NAMESPACE,
         _ => &*key.namespace == NAMESPACE && &*key.name == NAME,
     };

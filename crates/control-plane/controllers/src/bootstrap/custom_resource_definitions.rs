@@ -6,6 +6,7 @@
 
 use kontiki_apimachinery::meta::remove_finalizer;
 use kontiki_apimachinery::time;
+use kontiki_base::resources::ResourceId;
 use kontiki_scheme::custom::{CLEANUP_FINALIZER, CRD_RESOURCE, compute_status, set_terminating};
 use serde_json::Value;
 
@@ -97,7 +98,7 @@ impl Controller for CrdFinalizer {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![CRD_RESOURCE => own_key, "" => terminating_crd]
+        watches![CRD_RESOURCE => own_key, _ => terminating_crd]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -108,7 +109,7 @@ impl Controller for CrdFinalizer {
         if !definition.header.deleting {
             return Ok(plan);
         }
-        let resource = &*definition.key.name;
+        let resource = &ResourceId::new(&definition.key.name);
         let is_empty = view.snapshot.count(resource) == 0;
         let objects = view.snapshot.list(resource, None, None);
         let remaining = objects.filter(|object| !object.header.deleting);

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::flowcontrol::v1::{FlowSchema, FlowSchemaCondition, FlowSchemaStatus};
 use kontiki_apimachinery::meta::Meta;
-use kontiki_base::resources::{FLOW_SCHEMAS, PRIORITY_LEVEL_CONFIGURATIONS};
+use kontiki_base::resources::{FLOW_SCHEMAS, PRIORITY_LEVEL_CONFIGURATIONS, ResourceId};
 use kontiki_kinds::flow_control::bootstrap::{
     AUTO_UPDATE_ANNOTATION, EXEMPT, NamedSpec, flow_schemas, priority_levels,
 };
@@ -53,7 +53,7 @@ impl Controller for FlowControl {
     }
 }
 
-fn ensure(plan: &mut Plan, view: &View<'_>, resource: &str, (name, spec): NamedSpec) {
+fn ensure(plan: &mut Plan, view: &View<'_>, resource: &ResourceId, (name, spec): NamedSpec) {
     let Some(found) = view.snapshot.find(resource, "", name) else {
         let metadata = ObjectMeta {
             name: Some(name.into()),

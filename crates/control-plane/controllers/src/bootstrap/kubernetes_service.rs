@@ -83,7 +83,7 @@ impl Controller for KubernetesService {
 fn if_kubernetes_service(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let key = &object.key;
     let is_relevant = (&*key.namespace == NAMESPACE && &*key.name == NAME)
-        || (&*key.resource == NAMESPACES && &*key.name == NAMESPACE);
+        || (key.resource == NAMESPACES && &*key.name == NAMESPACE);
     if is_relevant {
         vec![WorkKey::singleton()]
     } else {
@@ -109,7 +109,7 @@ fn port(view: &View<'_>) -> i32 {
 }
 
 fn service(view: &View<'_>) -> Service {
-    let ip = view.settings.kubernetes_service_ip.clone();
+    let ip = view.settings.service_cidr.kubernetes_ip().to_string();
     Service {
         metadata: metadata(&[("component", "apiserver"), ("provider", "kubernetes")]),
         spec: Some(ServiceSpec {

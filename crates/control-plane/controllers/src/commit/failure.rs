@@ -4,7 +4,7 @@
 //! A reconcile does not know yet whether admission accepts its pods, so it plans their creation and removes the condition. If
 //! they are refused, this module adds the condition again in the same write, so the status does not flap.
 
-use kontiki_base::resources::DEPLOYMENTS;
+use kontiki_base::resources::{DEPLOYMENTS, ResourceId};
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Key, Snapshot};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use crate::framework::plan::Write;
 pub const REPLICA_FAILURE: &str = "ReplicaFailure";
 
 /// Type, status and reason of the condition that reports the refusal, by the kind of the owner.
-fn failure_condition(resource: &str) -> [&'static str; 3] {
+fn failure_condition(resource: &ResourceId) -> [&'static str; 3] {
     match resource {
         DEPLOYMENTS => ["Progressing", "False", "ReplicaSetCreateError"],
         _ => [REPLICA_FAILURE, "True", "FailedCreate"],

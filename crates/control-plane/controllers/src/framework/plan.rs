@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::Resource;
+use kontiki_base::resources::ResourceId;
 use kontiki_registry::Ownership;
 pub use kontiki_scheme::deletion::Propagation;
 use kontiki_scheme::kind::Subresource;
@@ -22,7 +23,7 @@ pub(crate) const ENSURE_EXISTS: (&str, &str) = ("addonmanager.kubernetes.io/mode
 pub enum Write {
     /// Creates an object. The write path completes `metadata.generateName`.
     Create {
-        resource: Arc<str>,
+        resource: ResourceId,
         object: Value,
         report: Option<CreateReport>,
         ownership: Ownership,
@@ -67,7 +68,7 @@ pub struct EventRecord {
 }
 
 impl Write {
-    pub(crate) fn resource(&self) -> &str {
+    pub(crate) fn resource(&self) -> &ResourceId {
         match self {
             Self::Create { resource, .. } => resource,
             Self::Update { key, .. } | Self::Delete { key, .. } => &key.resource,
@@ -151,7 +152,7 @@ impl Plan {
     }
 
     /// Creates an object that is given as JSON.
-    pub fn create_value(&mut self, resource: impl Into<Arc<str>>, object: Value) {
+    pub fn create_value(&mut self, resource: impl Into<ResourceId>, object: Value) {
         self.writes.push(Write::Create {
             resource: resource.into(),
             object,
@@ -162,7 +163,7 @@ impl Plan {
 
     /// Creates an object that third parties also publish, such as the Gateway API's CRDs. The controller only owns the
     /// `EnsureExists` label, so that applying another release causes no conflicts.
-    pub fn create_unowned(&mut self, resource: impl Into<Arc<str>>, mut object: Value) {
+    pub fn create_unowned(&mut self, resource: impl Into<ResourceId>, mut object: Value) {
         let (label, value) = ENSURE_EXISTS;
         object["metadata"]["labels"][label] = value.into();
         self.writes.push(Write::Create {
@@ -176,7 +177,7 @@ impl Plan {
     /// Creates an object, and reports the outcome on its owner.
     pub fn create_for_owner<T: Resource + Serialize>(&mut self, object: &T, report: CreateReport) {
         self.writes.push(Write::Create {
-            resource: resource_of::<T>().into(),
+            resource: resource_of::<T>(),
             object: to_value(object),
             report: Some(report),
             ownership: Ownership::AllFields,

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use k8s_openapi::Resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_base::resources::PODS;
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
+use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_kinds::Kinds;
 use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::{Object, Snapshot};
@@ -17,16 +18,11 @@ use crate::{ApiResponses, CertificateSigner, Error, PartialPod, WorkKey};
 /// Cluster configuration that is not stored as objects.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Pod addresses of all nodes, such as `10.244.0.0/16`; an IPv6 network may follow after a comma.
-    pub cluster_cidr: String,
-    /// The network of service addresses, in CIDR notation.
-    pub service_cidr: String,
+    /// The pod addresses of all nodes.
+    pub cluster_cidr: ClusterNetwork,
+    pub service_cidr: ClusterNetwork,
     /// The prefix length of each node's IPv4 pod CIDR.
     pub node_mask: u8,
-    /// Address of `default/kubernetes`.
-    pub kubernetes_service_ip: String,
-    /// Address of `kube-system/kube-dns`.
-    pub cluster_dns_ip: String,
     /// Where the replicas serve the API: address and port, sorted.
     pub api_endpoints: Vec<(String, u16)>,
     /// The API's CA, for `kube-root-ca.crt`; empty to publish none.
@@ -42,11 +38,9 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Self {
-            cluster_cidr: "10.244.0.0/16".into(),
-            service_cidr: "10.96.0.0/16".into(),
+            cluster_cidr: ClusterNetwork::DEFAULT_PODS,
+            service_cidr: ClusterNetwork::DEFAULT_SERVICES,
             node_mask: 24,
-            kubernetes_service_ip: "10.96.0.1".into(),
-            cluster_dns_ip: "10.96.0.10".into(),
             api_endpoints: Vec::new(),
             root_ca_pem: String::new(),
             rotated_ca_digest: String::new(),
@@ -122,12 +116,8 @@ impl<T> Stored<T> {
     }
 }
 
-/// The resource name of a type as used in store keys, such as `deployments.apps`.
-pub fn resource_of<T: Resource>() -> String {
-    match T::GROUP {
-        "" => T::URL_PATH_SEGMENT.to_owned(),
-        group => [T::URL_PATH_SEGMENT, ".", group].concat(),
-    }
+pub fn resource_of<T: Resource>() -> ResourceId {
+    ResourceId::from_parts(T::GROUP, T::URL_PATH_SEGMENT)
 }
 
 /// Decodes a stored object.
@@ -212,7 +202,7 @@ impl View<'_> {
         let resource = resource_of::<T>();
         let mut found = Vec::new();
         for object in self.snapshot.by_owner(uid) {
-            if *object.key.resource == *resource {
+            if object.key.resource == resource {
                 let typed = typed::<T>(object)?;
                 let metadata = k8s_openapi::Metadata::metadata(&*typed);
                 if controller_of(metadata).is_some_and(|owner| owner.uid == uid) {
@@ -224,7 +214,7 @@ impl View<'_> {
     }
 
     /// The work keys of all objects of a resource.
-    pub fn keys(&self, resource: &str) -> Vec<WorkKey> {
+    pub fn keys(&self, resource: &ResourceId) -> Vec<WorkKey> {
         let objects = self.snapshot.list(resource, None, None);
         objects.map(|object| WorkKey::for_object(&object)).collect()
     }
@@ -247,7 +237,7 @@ pub fn with_metadata<T>(object: &Object, read: impl FnOnce(&ObjectMeta) -> T) ->
     struct Partial {
         metadata: ObjectMeta,
     }
-    if &*object.key.resource == PODS
+    if object.key.resource == PODS
         && let Ok(pod) = decoded::<PartialPod>(object)
     {
         return Ok(read(&pod.metadata));

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kontiki_apimachinery::meta::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER, remove_finalizer};
-use kontiki_base::resources::NAMESPACES;
+use kontiki_base::resources::{NAMESPACES, ResourceId};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::Key;
 use serde_json::Value;
@@ -33,7 +33,7 @@ impl Controller for GarbageCollector {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches!["" => affected_keys]
+        watches![_ => affected_keys]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -41,7 +41,10 @@ impl Controller for GarbageCollector {
         let Some((resource, name)) = key.name.split_once(SEPARATOR) else {
             return Ok(plan);
         };
-        let Some(object) = view.snapshot.find(resource, &key.namespace, name) else {
+        let Some(object) = view
+            .snapshot
+            .find(&ResourceId::new(resource), &key.namespace, name)
+        else {
             return Ok(plan);
         };
         let metadata = metadata(&object)?;

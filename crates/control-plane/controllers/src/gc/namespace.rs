@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Namespace;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_base::resources::{JOBS, NAMESPACES, PODS};
+use kontiki_base::resources::{JOBS, NAMESPACES, PODS, ResourceId};
 use serde_json::{Value, json};
 
 use crate::framework::conditions::set_condition;
@@ -15,7 +15,7 @@ use crate::framework::prelude::*;
 const BURST: usize = 1000;
 /// Deleted first, so that NetworkPolicies and the like protect pods until the last one is gone. Jobs are included because they
 /// hold finalizers on uncounted pods.
-const DELETED_FIRST: [&str; 2] = [PODS, JOBS];
+const DELETED_FIRST: [&ResourceId; 2] = [PODS, JOBS];
 /// The entry of `spec.finalizers` that keeps a namespace until it is empty.
 const FINALIZER: &str = "kubernetes";
 
@@ -28,7 +28,7 @@ impl Controller for NamespaceController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![NAMESPACES => own_key, "" => terminating_namespace]
+        watches![NAMESPACES => own_key, _ => terminating_namespace]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -40,9 +40,9 @@ impl Controller for NamespaceController {
             return Ok(plan);
         }
         let content = content(view, &key.name);
-        let has_pods = content.iter().any(|it| &*it.key.resource == PODS);
+        let has_pods = content.iter().any(|it| it.key.resource == PODS);
         let due = content.iter().filter(|object| {
-            let is_first = DELETED_FIRST.contains(&&*object.key.resource);
+            let is_first = DELETED_FIRST.contains(&&object.key.resource);
             !object.header.deleting && (is_first || !has_pods)
         });
         due.take(BURST).for_each(|object| plan.delete(object));

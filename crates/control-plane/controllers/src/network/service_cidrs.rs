@@ -41,14 +41,14 @@ impl Controller for ServiceCidrs {
         let mut plan = Plan::default();
         let Some(cidr) = view.get::<ServiceCIDR>("", &key.name)? else {
             if &*key.name == DEFAULT_NAME {
-                let networks = view.settings.service_cidr.split(',');
+                let networks = view.settings.service_cidr.networks();
                 plan.create(&ServiceCIDR {
                     metadata: ObjectMeta {
                         name: Some(DEFAULT_NAME.into()),
                         ..ObjectMeta::default()
                     },
                     spec: Some(ServiceCIDRSpec {
-                        cidrs: Some(networks.map(|it| it.trim().to_owned()).collect()),
+                        cidrs: Some(networks.map(|network| network.to_string()).collect()),
                     }),
                     status: None,
                 });

@@ -22,6 +22,7 @@ use crate::framework::pods::burst;
 use crate::framework::prelude::*;
 use crate::framework::selector;
 use crate::workloads::history;
+use crate::workloads::int_or_percent::IntOrPercent;
 
 /// The maximum number of pods created or deleted in one reconcile (upstream's `BurstReplicas`).
 const BURST: usize = 250;
@@ -32,6 +33,8 @@ struct Reconciler<'a> {
     view: &'a View<'a>,
     set: Stored<DaemonSet>,
     spec: DaemonSetSpec,
+    surge: IntOrPercent,
+    unavailable: IntOrPercent,
     status: DaemonSetStatus,
     /// The hash of the current template, as in the pods' label.
     hash: String,
@@ -95,8 +98,19 @@ impl Controller for DaemonSetController {
             (node, fit)
         });
         let burst_left = burst(&set.object, BURST);
+        let rolling = spec
+            .update_strategy
+            .clone()
+            .filter(|strategy| strategy.type_.as_deref() != Some("OnDelete"))
+            .and_then(|strategy| strategy.rolling_update)
+            .unwrap_or_default();
         let mut work = Reconciler {
             view,
+            surge: IntOrPercent::parse(rolling.max_surge.as_ref(), IntOrPercent::Int(0))?,
+            unavailable: IntOrPercent::parse(
+                rolling.max_unavailable.as_ref(),
+                IntOrPercent::Int(1),
+            )?,
             generation: template::generation(&set),
             set,
             spec,

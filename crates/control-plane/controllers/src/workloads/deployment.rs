@@ -10,7 +10,6 @@ mod scale;
 mod status;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet};
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_base::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
 use replica_sets::WorkingSet;
 use serde_json::json;
@@ -19,7 +18,7 @@ use crate::framework::ownership::{claim, pod_to_deployments, replica_set_to_depl
 use crate::framework::pods::header_phase;
 use crate::framework::prelude::*;
 use crate::framework::selector;
-use crate::workloads::int_or_percent::scaled;
+use crate::workloads::int_or_percent::IntOrPercent;
 
 /// Which rollout a ReplicaSet belongs to; `kubectl rollout history` reads it.
 const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -32,6 +31,8 @@ struct Reconciler<'a> {
     spec: DeploymentSpec,
     status: DeploymentStatus,
     revision: Option<String>,
+    surge: IntOrPercent,
+    unavailable: IntOrPercent,
     new: Option<WorkingSet>,
     old: Vec<WorkingSet>,
     plan: Plan,
@@ -52,20 +53,8 @@ impl Reconciler<'_> {
 
     /// `maxSurge` and `maxUnavailable` in pods. They are never both 0.
     fn fenceposts(&self) -> (i32, i32) {
-        let rolling = self
-            .spec
-            .strategy
-            .as_ref()
-            .and_then(|strategy| strategy.rolling_update.as_ref());
-        let quarter = IntOrString::String("25%".into());
-        let part = |value: Option<&IntOrString>, round_up| {
-            scaled(value.unwrap_or(&quarter), self.replicas(), round_up)
-        };
-        let surge = part(rolling.and_then(|rolling| rolling.max_surge.as_ref()), true);
-        let unavailable = part(
-            rolling.and_then(|rolling| rolling.max_unavailable.as_ref()),
-            false,
-        );
+        let surge = self.surge.scaled(self.replicas(), true);
+        let unavailable = self.unavailable.scaled(self.replicas(), false);
         if surge == 0 && unavailable == 0 {
             (0, 1)
         } else {
@@ -130,8 +119,15 @@ impl Controller for DeploymentController {
         }
         let claimed =
             claim::<Deployment, ReplicaSet>(view, &deployment, &spec.selector, &mut plan)?;
+        let rolling = spec
+            .strategy
+            .as_ref()
+            .and_then(|strategy| strategy.rolling_update.clone());
+        let (rolling, quarter) = (rolling.unwrap_or_default(), IntOrPercent::Percent(25));
         let mut work = Reconciler {
             view,
+            surge: IntOrPercent::parse(rolling.max_surge.as_ref(), quarter)?,
+            unavailable: IntOrPercent::parse(rolling.max_unavailable.as_ref(), quarter)?,
             status: deployment.status.clone().unwrap_or_default(),
             revision: None,
             new: None,

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::apimachinery::pkg::runtime::RawExtension;
 use k8s_openapi::{Metadata, Resource};
-use kontiki_base::resources::CONTROLLER_REVISIONS;
+use kontiki_base::resources::{CONTROLLER_REVISIONS, ResourceId};
 use serde_json::{Value, json};
 
 use crate::framework::ownership::{adopt, is_orphan};
@@ -74,7 +74,7 @@ pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Err
 
 /// Whether a revision contains this template. `resource` is the owner's, and is used to apply defaults to both sides: a
 /// template that was stored before a default existed must not be considered as new, because that would start a rollout.
-pub fn has_template(revision: &ControllerRevision, data: &Value, resource: &str) -> bool {
+pub fn has_template(revision: &ControllerRevision, data: &Value, resource: &ResourceId) -> bool {
     let Some(RawExtension(stored)) = &revision.data else {
         return false;
     };
@@ -83,7 +83,7 @@ pub fn has_template(revision: &ControllerRevision, data: &Value, resource: &str)
 }
 
 /// A pod template with the defaults of the workload kind `resource` applied.
-pub fn defaulted(template: &Value, resource: &str) -> Value {
+pub fn defaulted(template: &Value, resource: &ResourceId) -> Value {
     let mut object = json!({"metadata": {}, "spec": {"template": template}});
     if let Some(kind) = kontiki_kinds::by_resource(resource) {
         kind.canonicalize(&mut object);
@@ -157,6 +157,8 @@ where
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::STATEFUL_SETS;
+
     use super::*;
 
     #[test]
@@ -173,13 +175,13 @@ mod tests {
             ..ControllerRevision::default()
         };
         assert_eq!(template_of(&revision).unwrap(), template);
-        assert!(has_template(&revision, &data, "statefulsets.apps"));
+        assert!(has_template(&revision, &data, STATEFUL_SETS));
         let mut defaulted = data.clone();
         defaulted["spec"]["template"]["spec"]["restartPolicy"] = json!("Always");
         defaulted["spec"]["template"]["spec"]["hostNetwork"] = json!(false);
-        assert!(has_template(&revision, &defaulted, "statefulsets.apps"));
+        assert!(has_template(&revision, &defaulted, STATEFUL_SETS));
         let mut other = data;
         other["spec"]["template"]["spec"]["containers"][0]["image"] = json!("web:2");
-        assert!(!has_template(&revision, &other, "statefulsets.apps"));
+        assert!(!has_template(&revision, &other, STATEFUL_SETS));
     }
 }

@@ -224,7 +224,10 @@ impl Outcome {
         let status = hpa.status.clone().unwrap_or_default();
         Self {
             conditions: Conditions::new(status.conditions.unwrap_or_default(), view.now()),
-            history: History::load(hpa),
+            // Anybody can edit the annotation. A corrupt one is reported and replaced, so that it does not stop scaling.
+            history: History::load(hpa)
+                .inspect_err(view.on_decode_error)
+                .unwrap_or_default(),
             current: status.current_replicas.unwrap_or(0),
             desired: status.desired_replicas,
             metrics: status.current_metrics.unwrap_or_default(),

@@ -2,22 +2,37 @@
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// Resolves a number, or a percentage of `total`. An invalid string counts as 0.
-pub fn scaled(value: &IntOrString, total: i32, round_up: bool) -> i32 {
-    match value {
-        IntOrString::Int(number) => *number,
-        IntOrString::String(text) => {
-            let percent: i64 = text
+use crate::Error;
+
+#[derive(Debug, Clone, Copy)]
+pub enum IntOrPercent {
+    Int(i32),
+    Percent(i64),
+}
+
+impl IntOrPercent {
+    /// Parses a field, or returns `default` if it is absent.
+    pub fn parse(value: Option<&IntOrString>, default: Self) -> Result<Self, Error> {
+        match value {
+            None => Ok(default),
+            Some(IntOrString::Int(number)) => Ok(Self::Int(*number)),
+            Some(IntOrString::String(text)) => text
                 .strip_suffix('%')
                 .and_then(|digits| digits.parse().ok())
-                .unwrap_or(0);
-            let product = percent * i64::from(total);
-            let rounded = if round_up {
-                (product + 99).div_euclid(100)
-            } else {
-                product.div_euclid(100)
-            };
-            i32::try_from(rounded).unwrap_or(i32::MAX)
+                .map(Self::Percent)
+                .ok_or_else(|| Error::Invalid(format!("{text:?} is not a percentage"))),
+        }
+    }
+
+    /// The number, or the percentage of `total`.
+    pub fn scaled(self, total: i32, round_up: bool) -> i32 {
+        match self {
+            Self::Int(number) => number,
+            Self::Percent(percent) => {
+                let product = i128::from(percent) * i128::from(total);
+                let rounded = (product + if round_up { 99 } else { 0 }).div_euclid(100);
+                i32::try_from(rounded).unwrap_or(i32::MAX)
+            }
         }
     }
 }
@@ -35,10 +50,13 @@ mod tests {
             (percent("25%"), 1, 1, 0),
             (percent("100%"), 7, 7, 7),
             (percent("0%"), 7, 0, 0),
+            (percent("9223372036854775807%"), 7, i32::MAX, i32::MAX),
             (IntOrString::Int(3), 10, 3, 3),
         ] {
-            assert_eq!(scaled(&value, total, true), up, "{value:?} of {total} up");
-            assert_eq!(scaled(&value, total, false), down, "{value:?} of {total}");
+            let value = IntOrPercent::parse(Some(&value), IntOrPercent::Int(0)).unwrap();
+            assert_eq!(value.scaled(total, true), up, "{value:?} of {total} up");
+            assert_eq!(value.scaled(total, false), down, "{value:?} of {total}");
         }
+        assert!(IntOrPercent::parse(Some(&percent("25")), IntOrPercent::Int(0)).is_err());
     }
 }

@@ -1,6 +1,7 @@
 //! Maintains a number of interchangeable pods, with adoption and release by selector. Shared by ReplicaSets and
 //! ReplicationControllers, which differ only in their types.
 
+use kontiki_apimachinery::json;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::ReplicaSetStatus;
@@ -68,7 +69,7 @@ pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, 
             active = delete_pods(view, &set, &active, excess, &mut plan)?;
         }
     }
-    let status = status(view, &set, &desired, &active, terminating, &mut plan);
+    let status = status(view, &set, &desired, &active, terminating, &mut plan)?;
     plan.set_status(&set.object, &status);
     Ok(plan)
 }
@@ -154,7 +155,7 @@ fn status<T: Replicated>(
     active: &[Stored<PartialPod>],
     terminating: usize,
     plan: &mut Plan,
-) -> ReplicaSetStatus {
+) -> Result<ReplicaSetStatus, Error> {
     let template = desired.template.as_ref();
     let template = LabelSelector {
         match_labels: template
@@ -170,12 +171,11 @@ fn status<T: Replicated>(
     let labeled = active
         .iter()
         .filter(|pod| selects(&template, pod.metadata.labels.as_ref()));
-    let mut stored: ReplicaSetStatus =
-        serde_json::from_value(set.object.value()["status"].take()).unwrap_or_default();
+    let mut stored: ReplicaSetStatus = json::decode(set.object.value().get("status"))?;
     if let Some(conditions) = &mut stored.conditions {
         conditions.retain(|condition| condition.type_ != REPLICA_FAILURE);
     }
-    ReplicaSetStatus {
+    Ok(ReplicaSetStatus {
         replicas: active.len() as i32,
         fully_labeled_replicas: some(labeled.count()),
         ready_replicas: some(active.iter().filter(|pod| is_ready(pod)).count()),
@@ -186,5 +186,5 @@ fn status<T: Replicated>(
         conditions: stored
             .conditions
             .filter(|conditions| !conditions.is_empty()),
-    }
+    })
 }

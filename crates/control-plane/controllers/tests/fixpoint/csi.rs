@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use kontiki_base::resources::ResourceId;
 use kontiki_controllers::ApiRequest;
 use serde_json::{Value, json};
 
@@ -81,7 +82,7 @@ fn pod(name: &str, node: &str) -> Value {
 
 fn attached_to(world: &World) -> Vec<String> {
     let snapshot = world.snapshot();
-    let all = snapshot.list(ATTACHMENTS, None, None);
+    let all = snapshot.list(&ResourceId::new(ATTACHMENTS), None, None);
     let nodes = all.map(|it| it.value()["spec"]["nodeName"].as_str().unwrap().to_owned());
     nodes.collect()
 }
@@ -155,7 +156,7 @@ fn driver_without_sidecars_gets_all_lifecycle_calls() {
     assert_eq!(term["matchExpressions"][0]["key"], "zone");
     let snapshot = world.snapshot();
     let attachment = snapshot
-        .list(ATTACHMENTS, None, None)
+        .list(&ResourceId::new(ATTACHMENTS), None, None)
         .next()
         .unwrap()
         .value();

@@ -141,7 +141,7 @@ fn gateway_api_crds_are_valid() {
         .iter()
         .map(|it| it["metadata"]["name"].clone())
         .collect();
-    assert_eq!(names, definitions::NAMES);
+    assert_eq!(names, definitions::NAMES.map(|id| id.as_str()));
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod work_queue;
 mod workloads;
 mod world;
 
+use kontiki_base::resources::{NETWORK_POLICIES, PODS};
 use kontiki_controllers::Propagation;
 use kontiki_state::Snapshot;
 use serde_json::{Value, json};
@@ -49,7 +50,7 @@ fn ready_pods(snapshot: &Snapshot) -> usize {
             && pod["metadata"]["deletionTimestamp"].is_null()
     };
     snapshot
-        .list("pods", None, None)
+        .list(PODS, None, None)
         .filter(|pod| ready(&pod.value()))
         .count()
 }
@@ -83,7 +84,7 @@ fn rolling_update_respects_its_bounds_and_rolls_back() {
 
     world.check = Some(Box::new(|snapshot| {
         let active = snapshot
-            .list("pods", None, None)
+            .list(PODS, None, None)
             .filter(|pod| !pod.header.deleting)
             .count();
         assert!(active <= 6, "never above maxSurge: {active}");
@@ -130,7 +131,7 @@ fn recreate_never_runs_old_and_new_together() {
     old["spec"]["strategy"] = json!({"type": "Recreate"});
     world.create_and_settle("deployments.apps", old);
     world.check = Some(Box::new(|snapshot| {
-        let pods = snapshot.list("pods", None, None).map(|pod| pod.value());
+        let pods = snapshot.list(PODS, None, None).map(|pod| pod.value());
         let images: std::collections::BTreeSet<String> = pods
             .map(|pod| {
                 pod["spec"]["containers"][0]["image"]
@@ -262,8 +263,8 @@ fn deleted_namespace_is_emptied_pods_first() {
     assert_eq!(world.list("pods", "team").len(), 20);
     world.check = Some(Box::new(|snapshot| {
         let num_left = |resource| snapshot.list(resource, Some("team"), None).count();
-        let is_guarded = num_left("networkpolicies.networking.k8s.io") > 0;
-        assert!(is_guarded || num_left("pods") == 0);
+        let is_guarded = num_left(NETWORK_POLICIES) > 0;
+        assert!(is_guarded || num_left(PODS) == 0);
     }));
     world.delete_and_settle("namespaces", "", "team");
     assert!(world.get("namespaces", "", "team").is_none());
@@ -433,7 +434,7 @@ fn pods_are_marked_not_ready_only_without_heartbeats() {
 #[test]
 fn pod_cidr_of_a_deleted_node_is_reassigned() {
     let mut world = World::new();
-    world.settings.cluster_cidr = "10.244.0.0/24".into();
+    world.settings.cluster_cidr = "10.244.0.0/24".parse().unwrap();
     ["n1", "n2"].iter().for_each(|name| world.add_node(name));
     world.settle();
     let pod_cidr = |world: &World| world.get("nodes", "", "n2").unwrap()["spec"]["podCIDR"].clone();

@@ -1,5 +1,6 @@
 //! Managed fields of what controllers write.
 
+use kontiki_base::resources::REPLICA_SETS;
 use kontiki_kinds::by_resource;
 use kontiki_scheme::managed_fields::FieldManager;
 use serde_json::{Value, json};
@@ -90,7 +91,7 @@ fn applying_a_controller_managed_field_conflicts() {
     let config = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet",
         "metadata": {"name": set["metadata"]["name"], "namespace": "default"},
         "spec": {"replicas": 7}});
-    let kind = by_resource("replicasets.apps").unwrap();
+    let kind = by_resource(REPLICA_SETS).unwrap();
     let writer = FieldManager::new(kind, "me", "2026-01-01T00:00:00Z");
     let refused = writer.apply(Some(&set), &config, false).unwrap_err();
     assert_eq!(

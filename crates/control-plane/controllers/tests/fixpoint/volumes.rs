@@ -1,5 +1,6 @@
 //! The binding, provisioning, protection and reclaiming of PersistentVolumes.
 
+use kontiki_base::resources::ResourceId;
 use serde_json::{Value, json};
 
 use crate::with_node;
@@ -128,7 +129,9 @@ fn local_path_volume_is_provisioned_expanded_and_deleted() {
         provisioned["spec"]["persistentVolumeReclaimPolicy"],
         "Delete"
     );
-    let of_node = world.snapshot().by_field(VOLUMES, "spec.nodeName", "n1");
+    let of_node = world
+        .snapshot()
+        .by_field(&ResourceId::new(VOLUMES), "spec.nodeName", "n1");
     assert_eq!(of_node.len(), 1, "the volume should be indexed by its node");
     // Expansion is granted at once.
     world.edit_and_settle(CLAIMS, "default", "data", |claim| {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_base::resources::PODS;
 use serde_json::{Value, json};
 
 use crate::with_node;
@@ -85,7 +86,7 @@ fn stateful_pods_are_created_in_order_with_their_identity() {
     let peak = std::cell::Cell::new(0);
     world.check = Some(Box::new(move |snapshot| {
         let pods: Vec<Value> = snapshot
-            .list("pods", None, None)
+            .list(PODS, None, None)
             .map(|it| it.value())
             .collect();
         let unready = pods
@@ -212,7 +213,7 @@ fn stateful_set_update_respects_max_unavailable() {
     let mut world = with_node();
     world.create_and_settle(SETS, stateful_set(4, "Parallel"));
     world.check = Some(Box::new(|snapshot| {
-        let pods = snapshot.list("pods", None, None);
+        let pods = snapshot.list(PODS, None, None);
         let active = pods.filter(|pod| !pod.header.deleting).count();
         assert!(active >= 2, "{active}");
     }));
@@ -340,7 +341,7 @@ fn daemon_set_update_is_bounded_and_rollback_keeps_pods() {
     world.create_and_settle(DAEMONS, daemon_set());
     let before = names(&world, "pods");
     world.check = Some(Box::new(|snapshot| {
-        let pods = snapshot.list("pods", None, None);
+        let pods = snapshot.list(PODS, None, None);
         let active = pods.filter(|pod| !pod.header.deleting).count();
         assert!((2..=3).contains(&active), "{active}");
     }));
@@ -373,7 +374,7 @@ fn surge_creates_daemon_pods_before_deleting_old_ones() {
         "rollingUpdate": {"maxSurge": 1, "maxUnavailable": 0}});
     world.create_and_settle(DAEMONS, set);
     world.check = Some(Box::new(|snapshot| {
-        let pods = snapshot.list("pods", None, None).map(|pod| pod.value());
+        let pods = snapshot.list(PODS, None, None).map(|pod| pod.value());
         let ready = pods.filter(|pod| {
             pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] == "Running"
         });

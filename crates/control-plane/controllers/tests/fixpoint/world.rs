@@ -9,6 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::time;
 use kontiki_base::random::SeededRandom;
+use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
@@ -197,7 +198,7 @@ impl World {
 
     pub fn create(&mut self, resource: &str, object: Value) {
         let write = Write::Create {
-            resource: resource.into(),
+            resource: ResourceId::new(resource),
             object,
             report: None,
             ownership: kontiki_registry::Ownership::AllFields,
@@ -225,7 +226,10 @@ impl World {
         name: &str,
         edit: impl FnOnce(&mut Value),
     ) {
-        let stored = self.snapshot().find(resource, namespace, name).unwrap();
+        let stored = self
+            .snapshot()
+            .find(&ResourceId::new(resource), namespace, name)
+            .unwrap();
         let mut object = stored.value();
         edit(&mut object);
         let (key, revision) = (stored.key.clone(), stored.revision);
@@ -247,7 +251,10 @@ impl World {
         name: &str,
         propagation: Propagation,
     ) {
-        let stored = self.snapshot().find(resource, namespace, name).unwrap();
+        let stored = self
+            .snapshot()
+            .find(&ResourceId::new(resource), namespace, name)
+            .unwrap();
         let (key, uid) = (stored.key.clone(), stored.header.uid.clone());
         let write = Write::Delete {
             key,
@@ -306,14 +313,14 @@ impl World {
     pub fn list(&self, resource: &str, namespace: &str) -> Vec<Value> {
         let snapshot = self.snapshot();
         snapshot
-            .list(resource, Some(namespace), None)
+            .list(&ResourceId::new(resource), Some(namespace), None)
             .map(|object| object.value())
             .collect()
     }
 
     pub fn get(&self, resource: &str, namespace: &str, name: &str) -> Option<Value> {
         self.snapshot()
-            .find(resource, namespace, name)
+            .find(&ResourceId::new(resource), namespace, name)
             .map(|object| object.value())
     }
 
@@ -469,9 +476,9 @@ impl World {
         if !self.kubelet {
             return;
         }
-        let kind = by_resource("pods").unwrap();
+        let kind = by_resource(PODS).unwrap();
         let mut ops = Vec::new();
-        for object in self.snapshot().list("pods", None, None) {
+        for object in self.snapshot().list(PODS, None, None) {
             let mut pod = object.value();
             let pre = Precondition::revision(object.revision);
             let phase = pod["status"]["phase"]
@@ -509,7 +516,7 @@ impl World {
     pub fn end_pods(&mut self, phase: &str) {
         let pods: Vec<Key> = self
             .snapshot()
-            .list("pods", None, None)
+            .list(PODS, None, None)
             .map(|pod| pod.key.clone())
             .collect();
         for key in pods {

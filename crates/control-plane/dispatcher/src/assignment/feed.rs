@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_base::limits;
-use kontiki_base::resources::{ENDPOINT_SLICES, NODES, SERVICES};
+use kontiki_base::resources::{ENDPOINT_SLICES, NODES, ResourceId, SERVICES};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Event, EventKind, Object, Revision, Snapshot, Store, Subscription, TooOld};
@@ -17,7 +17,7 @@ use crate::assignment::ingress::IngressRoutes;
 use crate::assignment::{change, removal, subscribe_all};
 
 /// Resources that go to every node, in the order of a complete assignment: the largest last.
-const RESOURCES: [&str; 3] = [SERVICES, ENDPOINT_SLICES, NODES];
+const RESOURCES: [&ResourceId; 3] = [SERVICES, ENDPOINT_SLICES, NODES];
 /// The number of batches by which a session may lag behind. After that, everything is sent again.
 const MAX_LAG_BATCHES: usize = 256;
 
@@ -132,7 +132,7 @@ fn change_for(event: &Event) -> Option<AssignmentChange> {
 }
 
 fn is_node(object: &Object) -> bool {
-    &*object.key.resource == NODES
+    object.key.resource == NODES
 }
 
 fn shared_json(object: &Object) -> Bytes {

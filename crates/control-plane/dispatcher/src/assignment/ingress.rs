@@ -14,7 +14,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use kontiki_base::limits;
-use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, SECRETS};
+use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, ResourceId, SECRETS};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_controllers::SnapshotResolver;
 use kontiki_proto::node::AssignmentChange;
@@ -31,7 +31,7 @@ use crate::assignment::{removal, removals, subscribe_all};
 
 /// Changes within this time are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(10);
-const INPUT_RESOURCES: [&str; 8] = [
+const INPUT_RESOURCES: [&ResourceId; 8] = [
     INGRESSES,
     INGRESS_CLASSES,
     SECRETS,

@@ -18,7 +18,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, RESOURCE, Rule};
 use kontiki_apimachinery::pod::HasPhase as _;
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_base::resources::{NAMESPACES, PODS};
+use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Key, Object, Snapshot, Store, Subscription};
@@ -28,7 +28,7 @@ use crate::assignment::{change, removals, subscribe_all};
 
 /// Changes within this time are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(50);
-const RESOURCES: [&str; 3] = [RESOURCE, PODS, NAMESPACES];
+const RESOURCES: [&ResourceId; 3] = [RESOURCE, PODS, NAMESPACES];
 
 /// A policy whose peer selectors have been resolved to addresses.
 pub(crate) struct ResolvedPolicy {

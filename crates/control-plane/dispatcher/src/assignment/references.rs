@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, Pod, Volume};
 use kontiki_apimachinery::volumes::pod_claim_names;
-use kontiki_base::resources::{CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, SECRETS};
+use kontiki_base::resources::{CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, ResourceId, SECRETS};
 use kontiki_kinds::resource::devices;
 use kontiki_kinds::resource::devices::{ResolvedClaim, pod_claims, resolve_claim};
 use kontiki_state::{Key, Object, Revision};
@@ -179,7 +179,7 @@ impl Collector {
         self.add(SECRETS, name);
     }
 
-    fn add(&mut self, resource: &str, name: &str) {
+    fn add(&mut self, resource: &ResourceId, name: &str) {
         if !name.is_empty() {
             self.keys
                 .insert(Key::new(resource, Arc::clone(&self.namespace), name));
@@ -190,6 +190,7 @@ impl Collector {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use kontiki_base::resources::PODS;
     use kontiki_state::Header;
     use serde_json::json;
 
@@ -215,7 +216,7 @@ mod tests {
             ]}],
         }});
         let bytes = Bytes::from(serde_json::to_vec(&pod).unwrap());
-        let pod = Object::new(Key::new("pods", "web", "p"), 1, 1, Header::default(), bytes);
+        let pod = Object::new(Key::new(PODS, "web", "p"), 1, 1, Header::default(), bytes);
         let References(keys) = References::from_pod(&pod);
         let names: Vec<String> = keys.iter().map(Key::to_string).collect();
         assert_eq!(
@@ -230,7 +231,7 @@ mod tests {
         let mut cache = ReferenceCache::default();
         let mut get = |revision, pod: serde_json::Value| {
             let bytes = Bytes::from(serde_json::to_vec(&pod).unwrap());
-            let key = Key::new("pods", "web", "p");
+            let key = Key::new(PODS, "web", "p");
             cache.get(&Object::new(key, revision, 1, Header::default(), bytes))
         };
         let volume = |name: &str| json!({"volumes": [{"name": "a", "configMap": {"name": name}}]});
@@ -239,7 +240,7 @@ mod tests {
         let second = get(2, json!({"spec": volume("c1"), "status": status}));
         assert!(Arc::ptr_eq(&first, &second), "only the phase changed");
         let third = get(3, json!({"spec": volume("c2"), "status": status}));
-        assert!(third.0.contains(&Key::new("configmaps", "web", "c2")));
+        assert!(third.0.contains(&Key::new(CONFIG_MAPS, "web", "c2")));
         let spec = json!({"resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]});
         assert!(get(4, json!({"spec": spec, "status": status})).0.is_empty());
         let claims = json!([{"name": "gpu", "resourceClaimName": "p-gpu"}]);

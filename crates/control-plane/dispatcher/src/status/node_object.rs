@@ -244,6 +244,7 @@ fn ready(status: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::NODES;
     use kontiki_state::{Header, Key};
 
     use super::*;
@@ -300,7 +301,7 @@ mod tests {
             let mut status = dongles(capacity, allocatable);
             status["conditions"] = json!([{"type": "Ready", "status": "True"}]);
             let bytes = json!({"metadata": {"name": "n1"}, "status": status}).to_string();
-            let (key, header) = (Key::new("nodes", "", "n1"), Header::default());
+            let (key, header) = (Key::new(NODES, "", "n1"), Header::default());
             Object::new(key, 1, 1, header, bytes.into())
         };
         assert!(!reported.differs_from(&stored("4", "4")));

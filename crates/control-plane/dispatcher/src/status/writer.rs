@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
+use kontiki_base::resources::ResourceId;
 use kontiki_registry::{Actor, Admission, Component, Registry};
 use kontiki_replication::{Lane, ProposeError};
 use kontiki_scheme::kind::Kind;
@@ -12,7 +13,7 @@ use kontiki_state::{Op, OpResult, Proposal};
 use crate::replica::ReplicaState;
 
 /// Looks up a built-in kind.
-pub(crate) fn kind(resource: &str) -> &'static Kind {
+pub(crate) fn kind(resource: &ResourceId) -> &'static Kind {
     kontiki_kinds::by_resource(resource).expect("the core kinds are served")
 }
 

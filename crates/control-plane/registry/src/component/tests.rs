@@ -1,5 +1,6 @@
 //! Validation of components' writes, and of updates to objects that are stored although they are invalid.
 
+use kontiki_base::resources::PODS;
 use kontiki_base::status::Reason;
 use kontiki_kinds::core::{namespace, pod};
 use kontiki_state::{Command, OpResult, Proposal, State};
@@ -38,7 +39,7 @@ impl Cluster {
     }
 
     fn pod(&self) -> Arc<Object> {
-        self.0.snapshot().find("pods", "default", "web").unwrap()
+        self.0.snapshot().find(PODS, "default", "web").unwrap()
     }
 
     fn update(&self, edit: impl FnOnce(&mut Value)) -> Result<Vec<Op>, Status> {
@@ -138,7 +139,7 @@ fn stored_invalid_pod_can_be_updated_and_deleted() {
             .update(|pod| pod["metadata"]["finalizers"] = json!([]))
             .unwrap(),
     );
-    assert_eq!(cluster.0.snapshot().count("pods"), 0);
+    assert_eq!(cluster.0.snapshot().count(PODS), 0);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::random::Random;
-use kontiki_base::resources::{CLUSTER_IP_CLAIMS, IP_ADDRESSES, NODE_PORT_CLAIMS};
+use kontiki_base::resources::{CLUSTER_IP_CLAIMS, IP_ADDRESSES, NODE_PORT_CLAIMS, ResourceId};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{Header, Key, Op, Precondition, Snapshot};
@@ -52,7 +52,7 @@ impl<'a> Allocator<'a> {
         &*self.registry.random
     }
 
-    fn is_free(&self, resource: &str, name: &str) -> bool {
+    fn is_free(&self, resource: &ResourceId, name: &str) -> bool {
         // Users and their controllers reserve an address by creating an IPAddress with its name.
         let is_reserved = || {
             let address = self.snapshot.find(IP_ADDRESSES, "", name);
@@ -101,7 +101,7 @@ impl<'a> Allocator<'a> {
 
     fn pick(
         &mut self,
-        resource: &str,
+        resource: &ResourceId,
         low: u32,
         end: u32,
         name: impl Fn(u32) -> String,
@@ -172,7 +172,7 @@ impl<'a> Allocator<'a> {
     pub(super) fn into_claims(self, before: &Allocations, after: &Allocations) -> Vec<Op> {
         let meta = Meta::new(&self.service);
         let (uid, owner) = (meta.uid(), format!("{}/{}", meta.namespace(), meta.name()));
-        let named = |allocations: &Allocations| -> BTreeSet<(&'static str, String)> {
+        let named = |allocations: &Allocations| -> BTreeSet<(&'static ResourceId, String)> {
             let ips = allocations
                 .ips
                 .iter()

@@ -273,6 +273,7 @@ fn write_bookmark(revision: u64, initial_end: bool, transformer: &Transformer, o
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::PODS;
     use kontiki_kinds::built_in;
     use kontiki_state::{Header, Key};
 
@@ -281,7 +282,7 @@ mod tests {
     use crate::routing::query::Query;
 
     fn object(revision: u64) -> Arc<Object> {
-        let key = Key::new("pods", "default", "a");
+        let key = Key::new(PODS, "default", "a");
         let bytes = Bytes::from_static(br#"{"metadata":{}}"#);
         Arc::new(Object::new(key, revision, 1, Header::default(), bytes))
     }
@@ -292,7 +293,7 @@ mod tests {
         transform: Transform,
         frame_cache: &Arc<FrameCache>,
     ) -> Vec<Bytes> {
-        let kind = built_in::by_resource("pods").unwrap().clone();
+        let kind = built_in::by_resource(PODS).unwrap().clone();
         let negotiated = Negotiated {
             transform,
             ..Negotiated::default()

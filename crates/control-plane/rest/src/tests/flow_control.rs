@@ -2,6 +2,7 @@
 
 use kontiki_apiserver::testing::MemoryStore;
 use kontiki_apiserver::{Options, Seat};
+use kontiki_base::resources::ResourceId;
 
 use super::*;
 
@@ -54,7 +55,9 @@ async fn responses_name_the_flow_schema_and_priority_level() {
     let uid = |resource: &str| {
         let snapshot = server.store().snapshot();
         let resource = format!("{resource}.flowcontrol.apiserver.k8s.io");
-        let object = snapshot.find(&resource, "", "queuing").unwrap();
+        let object = snapshot
+            .find(&ResourceId::new(&resource), "", "queuing")
+            .unwrap();
         object.header.uid.to_string()
     };
     assert_eq!(response.code, 403);

@@ -10,7 +10,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_base::resources;
+use kontiki_base::resources::{self, ResourceId};
 use serde::de::DeserializeOwned;
 
 use crate::cache::workloads::Owner;
@@ -18,7 +18,7 @@ use crate::framework::ClusterEvent;
 use crate::scheduler::Scheduler;
 
 /// The resources that the scheduler watches, in the order of the initial load. Pods come last because they refer to the rest.
-pub const WATCHED_RESOURCES: [&str; 17] = [
+pub const WATCHED_RESOURCES: [&ResourceId; 17] = [
     resources::NODES,
     resources::NAMESPACES,
     resources::SERVICES,
@@ -41,7 +41,7 @@ pub const WATCHED_RESOURCES: [&str; 17] = [
 /// An API object in any representation, which is decoded on demand.
 pub trait Object {
     /// The object's resource, such as `replicasets.apps`.
-    fn resource(&self) -> &str;
+    fn resource(&self) -> &ResourceId;
     /// Empty for a cluster-scoped object.
     fn namespace(&self) -> &str;
     fn name(&self) -> &str;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use kontiki_base::resources::ResourceId;
 use kontiki_scheduler::Object;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// A resource name and an object.
-pub struct JsonObject<'a>(pub &'a str, pub &'a Value);
+/// An object and its resource.
+pub struct JsonObject<'a>(pub &'a ResourceId, pub &'a Value);
 
 impl JsonObject<'_> {
     fn text(&self, field: &str) -> &str {
@@ -16,7 +17,7 @@ impl JsonObject<'_> {
 }
 
 impl Object for JsonObject<'_> {
-    fn resource(&self) -> &str {
+    fn resource(&self) -> &ResourceId {
         self.0
     }
     fn namespace(&self) -> &str {

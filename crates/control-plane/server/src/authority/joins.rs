@@ -21,7 +21,7 @@ use kontiki_apiserver::{
     ApiServer, Context, DeleteOptions, GetOptions, ListOptions, ResponseObject, Target, User,
     WriteOptions,
 };
-use kontiki_base::resources::SECRETS;
+use kontiki_base::resources::{ResourceId, SECRETS};
 use kontiki_base::status::{Reason, Status};
 use kontiki_client::json::items;
 use kontiki_config::ServerConfig;
@@ -56,7 +56,7 @@ pub struct JoinService {
     /// The settings that must be equal on all replicas.
     settings: BTreeMap<String, String>,
     /// The cluster IP of `default/kubernetes`.
-    service_ip: String,
+    service_ip: IpAddr,
     /// The gateways that poll this replica for the authorities, by name.
     gateways: Mutex<BTreeMap<String, GatewayPoll>>,
 }
@@ -81,15 +81,15 @@ impl JoinService {
         consensus: &Consensus,
         api: &ApiServer,
         authorities: Arc<Authorities>,
-    ) -> Self {
-        Self {
+    ) -> anyhow::Result<Self> {
+        Ok(Self {
             consensus: consensus.clone(),
             api: api.clone(),
             authorities,
             settings: config.shared(),
-            service_ip: config.kubernetes_service_ip(),
+            service_ip: config.service_network()?.kubernetes_ip().into(),
             gateways: Mutex::default(),
-        }
+        })
     }
 
     fn now_unix_s(&self) -> i64 {
@@ -137,7 +137,7 @@ impl JoinService {
         let token = self.admit(&request.token, Role::Gateway).await?;
         check_name("gateway", &request.name)?;
         for host in &request.hosts {
-            check_host(host, &self.service_ip)
+            check_host(host, self.service_ip)
                 .map_err(|reason| Status::bad_request(format!("host \"{host}\": {reason}")))?;
         }
         let snapshot = self.consensus.store().snapshot();
@@ -343,9 +343,9 @@ fn is_alive(node: &Value) -> bool {
 
 /// Validates a host for a gateway's certificate. Agents and pods recognize replicas by the names and the address of the
 /// `kubernetes` Service, so a gateway must not get those.
-fn check_host(host: &str, service_ip: &str) -> Result<(), String> {
+fn check_host(host: &str, service_ip: IpAddr) -> Result<(), String> {
     if let Ok(address) = host.parse::<IpAddr>() {
-        return if address.to_canonical().to_string() == service_ip {
+        return if address.to_canonical() == service_ip {
             Err("this address is reserved for the replicas".to_owned())
         } else {
             Ok(())
@@ -373,7 +373,7 @@ fn context() -> Context {
     }
 }
 
-fn target(resource: &str, name: &str) -> Result<Target, Status> {
+fn target(resource: &ResourceId, name: &str) -> Result<Target, Status> {
     let kind = by_resource(resource)
         .ok_or_else(|| Status::internal(format!("unknown resource {resource}")))?;
     Ok(Target {
@@ -428,7 +428,7 @@ mod tests {
     #[test]
     fn a_gateway_cannot_pose_as_a_replica() {
         for good in ["api.example.com", "localhost", "10.0.0.1", "::1", "gw-1"] {
-            assert_eq!(check_host(good, "10.96.0.1"), Ok(()), "{good}");
+            assert_eq!(check_host(good, [10, 96, 0, 1].into()), Ok(()), "{good}");
         }
         for bad in [
             "kubernetes",
@@ -439,7 +439,7 @@ mod tests {
             "",
             "A b",
         ] {
-            assert!(check_host(bad, "10.96.0.1").is_err(), "{bad}");
+            assert!(check_host(bad, [10, 96, 0, 1].into()).is_err(), "{bad}");
         }
     }
 

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_consensus::{Config, Consensus, EncryptionConfig, PeerTls, Retention, Timing};
 use kontiki_replication::{Lane, Member, ProposeError, ReplicaId};
 use kontiki_state::resource_set::ResourceSet;
@@ -241,7 +242,7 @@ impl Cluster {
 }
 
 pub fn key(name: &str) -> Key {
-    Key::new("configmaps", "default", name)
+    Key::new(CONFIG_MAPS, "default", name)
 }
 
 pub fn create(name: &str) -> Proposal {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use kontiki_base::random::{Random, SeededRandom};
+use kontiki_base::resources::{CONFIG_MAPS, PODS};
 
 use super::*;
 use crate::{Object, OpResult};
@@ -18,7 +19,7 @@ fn header() -> Header {
 }
 
 fn every_op() -> Vec<Op> {
-    let key = Key::new("pods", "default", "web");
+    let key = Key::new(PODS, "default", "web");
     let pre = Precondition {
         uid: Some(Arc::from("0b8c")),
         revision: Some(300),
@@ -100,7 +101,7 @@ fn golden_bytes_of_version_1_decode() {
         );
     }
     let bytes = Bytes::from_static(br#"{"metadata":{"name":"web"}}"#);
-    let object = Object::new(Key::new("pods", "default", "web"), 300, 12, header(), bytes);
+    let object = Object::new(Key::new(PODS, "default", "web"), 300, 12, header(), bytes);
     assert_eq!(
         Object::decode(&golden("object", &object.encode())).unwrap(),
         object
@@ -173,7 +174,7 @@ fn proposals_beyond_the_limits_are_rejected() {
             .to_string()
             .contains("at most 4096")
     );
-    let key = Key::new("configmaps", "default", "big");
+    let key = Key::new(CONFIG_MAPS, "default", "big");
     let bytes = Bytes::from(vec![b'x'; limits::OBJECT_BYTES + 1]);
     let big = Proposal::batch(vec![Op::Create {
         key,
@@ -186,7 +187,7 @@ fn proposals_beyond_the_limits_are_rejected() {
     ));
     let uid = "u".repeat(limits::PROPOSAL_BYTES);
     let padded = Proposal::batch(vec![Op::Delete {
-        key: Key::new("pods", "a", "b"),
+        key: Key::new(PODS, "a", "b"),
         pre: Precondition::uid(uid.as_str()),
     }]);
     assert!(matches!(
@@ -203,7 +204,7 @@ fn proposals_beyond_the_limits_are_rejected() {
         "committed entries must decode regardless of the limits"
     );
     let nameless = Op::Delete {
-        key: Key::new("pods", "a", ""),
+        key: Key::new(PODS, "a", ""),
         pre: Precondition::NONE,
     };
     let nameless = Proposal::batch(vec![nameless]);

@@ -1,11 +1,12 @@
 //! Tests of each rule of `apply`, and of the invariants under random operations.
 
 use kontiki_base::random::{Random, SeededRandom};
+use kontiki_base::resources::PODS;
 
 use super::*;
 
 fn key(name: &str) -> Key {
-    Key::new("pods", "default", name)
+    Key::new(PODS, "default", name)
 }
 
 fn header(uid: &str, node: &str) -> Header {
@@ -97,7 +98,7 @@ fn each_write_takes_the_next_revision_and_a_no_op_takes_none() {
     };
     assert_eq!(revision(&machine.one(delete.clone())), 3);
     assert_eq!(machine.one(delete), OpResult::NotFound);
-    let events = machine.0.events_since("pods", 1, 9).unwrap();
+    let events = machine.0.events_since(PODS, 1, 9).unwrap();
     assert_eq!(events[1].kind, EventKind::Deleted);
     assert_eq!(
         events[1].object.revision, 3,
@@ -337,7 +338,7 @@ fn replicas_agree_and_storage_rebuilds_the_same_state() {
         loaded.validate().unwrap();
         assert_eq!(loaded.hash(), one.0.hash());
         let floor = loaded.position().revision;
-        assert_eq!(loaded.events_since("pods", 0, 9).unwrap_err().oldest, floor);
+        assert_eq!(loaded.events_since(PODS, 0, 9).unwrap_err().oldest, floor);
     }
 }
 

@@ -122,6 +122,7 @@ fn delta(bytes: &[u8], base: &[u8]) -> Option<Box<[u8]>> {
 #[cfg(test)]
 mod tests {
     use kontiki_base::random::{Random as _, SeededRandom};
+    use kontiki_base::resources::PODS;
 
     use super::*;
 
@@ -133,7 +134,7 @@ mod tests {
 
     /// Each test has its own namespace, because bases belong to the process.
     fn store(namespace: &str, bytes: &[u8]) -> Content {
-        let key = Key::new("pods", namespace, "any");
+        let key = Key::new(PODS, namespace, "any");
         let content = Content::shared(&key, &Header::default(), Bytes::copy_from_slice(bytes));
         assert_eq!(content.bytes(), bytes);
         assert_eq!(content.size_bytes(), bytes.len());

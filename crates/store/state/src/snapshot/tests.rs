@@ -1,6 +1,7 @@
 //! Tests of list order, indexes, snapshot isolation and validation.
 
 use bytes::Bytes;
+use kontiki_base::resources::{NODES, PODS};
 
 use super::*;
 use crate::Header;
@@ -23,7 +24,7 @@ fn sample() -> Snapshot {
             owners: vec![Arc::from(format!("owner-of-{name}"))],
             ..Header::default()
         };
-        let key = Key::new("pods", namespace, name);
+        let key = Key::new(PODS, namespace, name);
         snapshot.put(
             &Arc::new(Object::new(key, 9, 1, header, Bytes::from("{}"))),
             None,
@@ -41,36 +42,33 @@ fn names(objects: impl IntoIterator<Item = Arc<Object>>) -> String {
 #[test]
 fn lists_are_ordered_and_resume_after_a_key() {
     let snapshot = sample();
-    assert_eq!(names(snapshot.list("pods", None, None)), "a/x a/y b/x c/z");
+    assert_eq!(names(snapshot.list(PODS, None, None)), "a/x a/y b/x c/z");
     assert_eq!(
-        names(snapshot.list("pods", None, Some(("a", "x")))),
+        names(snapshot.list(PODS, None, Some(("a", "x")))),
         "a/y b/x c/z"
     );
-    assert_eq!(names(snapshot.list("pods", Some("a"), None)), "a/x a/y");
+    assert_eq!(names(snapshot.list(PODS, Some("a"), None)), "a/x a/y");
     assert_eq!(
-        names(snapshot.list("pods", Some("a"), Some(("a", "x")))),
+        names(snapshot.list(PODS, Some("a"), Some(("a", "x")))),
         "a/y"
     );
     assert_eq!(
-        names(snapshot.list("pods", Some("b"), Some(("a", "x")))),
+        names(snapshot.list(PODS, Some("b"), Some(("a", "x")))),
         "b/x"
     );
-    assert_eq!(
-        names(snapshot.list("pods", Some("a"), Some(("b", "x")))),
-        ""
-    );
-    assert_eq!(names(snapshot.list("nodes", None, None)), "");
+    assert_eq!(names(snapshot.list(PODS, Some("a"), Some(("b", "x")))), "");
+    assert_eq!(names(snapshot.list(NODES, None, None)), "");
 }
 
 #[test]
 fn indexes_find_objects_by_node_and_owner() {
     let snapshot = sample();
     assert_eq!(
-        names(snapshot.by_field("pods", "spec.nodeName", "n1")),
+        names(snapshot.by_field(PODS, "spec.nodeName", "n1")),
         "a/x b/x"
     );
-    assert_eq!(names(snapshot.by_field("pods", "spec.nodeName", "")), "c/z");
-    assert_eq!(names(snapshot.by_field("pods", "spec.nodeName", "n")), "");
+    assert_eq!(names(snapshot.by_field(PODS, "spec.nodeName", "")), "c/z");
+    assert_eq!(names(snapshot.by_field(PODS, "spec.nodeName", "n")), "");
     assert_eq!(names(snapshot.by_owner("owner-of-x")), "a/x b/x");
     assert_eq!(names(snapshot.by_owner("owner-of-")), "");
 }
@@ -79,7 +77,7 @@ fn indexes_find_objects_by_node_and_owner() {
 fn a_snapshot_does_not_see_later_writes() {
     let mut snapshot = sample();
     let before = snapshot.clone();
-    let gone = snapshot.find("pods", "a", "x").unwrap();
+    let gone = snapshot.find(PODS, "a", "x").unwrap();
     snapshot.remove(&gone);
     snapshot.validate().unwrap();
     assert_eq!((before.len(), snapshot.len()), (4, 3));
@@ -95,7 +93,7 @@ fn validation_detects_a_dangling_index_entry() {
         namespace: Arc::from("a"),
         name: Arc::from("x"),
     };
-    snapshot.trees.get_mut("pods").unwrap().fields[0].insert(Indexed { value, target });
+    snapshot.trees.get_mut(PODS).unwrap().fields[0].insert(Indexed { value, target });
     assert!(
         snapshot
             .validate()

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_state::State;
 
 use super::*;
@@ -73,7 +74,7 @@ fn restores_into_an_empty_directory_with_a_later_revision() {
     assert_eq!(meta.membership, "alone since 5");
     let state = State::load(meta.position, store.objects().unwrap()).unwrap();
     state.validate().unwrap();
-    assert_eq!(state.snapshot().count("configmaps"), 5);
+    assert_eq!(state.snapshot().count(CONFIG_MAPS), 5);
     let log = LogStore::open(&dir).unwrap();
     assert_eq!(log.last(), meta.applied);
     assert_eq!(log.vote().unwrap().term, 2);

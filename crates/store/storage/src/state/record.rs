@@ -18,7 +18,7 @@ const ENCRYPTED: u8 = b'S';
 
 /// The database key of an object.
 pub(crate) fn key(key: &Key) -> Vec<u8> {
-    let parts = [&key.resource, &key.namespace, &key.name].map(|part| part.as_bytes());
+    let parts = [key.resource.as_str(), &key.namespace, &key.name].map(str::as_bytes);
     [&[OBJECT][..], parts[0], &[0], parts[1], &[0], parts[2]].concat()
 }
 

@@ -1,5 +1,6 @@
 //! Tests of restarts and of installing snapshots. The tests of other modules use `apply`, `create` and `dir` too.
 
+use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal, State};
 
 use super::*;
@@ -17,7 +18,7 @@ pub(crate) fn dir(root: &Path) -> DataDir {
 }
 
 pub(crate) fn create(name: &str, size_bytes: usize) -> Command {
-    let key = Key::new("configmaps", "default", name);
+    let key = Key::new(CONFIG_MAPS, "default", name);
     let header = Header {
         uid: name.into(),
         ..Header::default()
@@ -43,7 +44,7 @@ pub(crate) fn apply(state: &mut State, store: &StateStore, index: u64, command: 
 }
 
 fn delete(name: &str) -> Command {
-    let key = Key::new("configmaps", "default", name);
+    let key = Key::new(CONFIG_MAPS, "default", name);
     let pre = Precondition::NONE;
     Command::Batch {
         proposals: vec![Proposal::batch(vec![Op::Delete { key, pre }])],

@@ -2,6 +2,7 @@
 //! validation.
 
 use anyhow::Result;
+use kontiki_base::resources::ResourceId;
 use kontiki_client::diff::{Difference, between};
 use kontiki_client::json::text;
 use kontiki_client::manifests::planned;
@@ -26,7 +27,7 @@ pub struct Change {
     /// Kind and name, such as `Deployment default/web`.
     pub title: String,
     /// Resource with its group, as quotas name it.
-    pub resource: String,
+    pub resource: ResourceId,
     pub action: Action,
     pub differences: Vec<Difference>,
     pub old: Option<Value>,
@@ -57,10 +58,11 @@ impl Change {
         }
         let path = objects.path_of(manifest, namespace)?;
         let response = objects.apply_at(&path, manifest, "&dryRun=All").await?;
-        let id = match resource.api_version.split_once('/') {
-            Some((group, _)) => format!("{}.{group}", resource.plural),
-            None => resource.plural.clone(),
-        };
+        let group = resource
+            .api_version
+            .split_once('/')
+            .map_or("", |(group, _)| group);
+        let id = ResourceId::from_parts(group, &resource.plural);
         if response.code == 404 && old.is_none() {
             return Ok(Self::new(title, id, None, new, false));
         }
@@ -78,7 +80,7 @@ impl Change {
 
     fn new(
         title: String,
-        resource: String,
+        resource: ResourceId,
         old: Option<Value>,
         new: Value,
         is_checked: bool,

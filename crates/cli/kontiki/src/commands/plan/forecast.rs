@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
-use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS};
+use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS, ResourceId};
 use kontiki_client::objects::ObjectClient;
 use kontiki_policy::quota::{Change as QuotaChange, OwnedSubject, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
@@ -281,7 +281,7 @@ fn nodes_for(scheduler: &mut Scheduler, pod: &Value) -> Result<Vec<String>> {
 /// Counts an object against the quotas of its namespace.
 fn charge_quotas(
     quotas: &mut Quotas,
-    resource: &str,
+    resource: &ResourceId,
     new: &Value,
     old: Option<&Value>,
 ) -> Result<(), String> {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use kontiki_base::resources::{NODES, PODS};
+use kontiki_base::resources::{NODES, PODS, ResourceId};
 use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_scheduler::{Object, Scheduler, WATCHED_RESOURCES};
@@ -13,12 +13,12 @@ use serde_json::Value;
 
 /// Adapts an object from the API to the scheduler's input.
 struct ListedObject<'a> {
-    resource: &'a str,
+    resource: &'a ResourceId,
     object: &'a Value,
 }
 
 impl Object for ListedObject<'_> {
-    fn resource(&self) -> &str {
+    fn resource(&self) -> &ResourceId {
         self.resource
     }
 
@@ -61,12 +61,16 @@ pub async fn scheduler(objects: &ObjectClient) -> Result<Scheduler> {
 }
 
 /// Informs a scheduler of an object.
-pub fn observe(scheduler: &mut Scheduler, resource: &str, object: &Value) {
+pub fn observe(scheduler: &mut Scheduler, resource: &ResourceId, object: &Value) {
     scheduler.observe(&ListedObject { resource, object }, true, 0);
 }
 
 /// Visits all objects of a resource, in all namespaces.
-pub async fn list(objects: &ObjectClient, resource: &str, visit: impl FnMut(&Value)) -> Result<()> {
+pub async fn list(
+    objects: &ObjectClient,
+    resource: &ResourceId,
+    visit: impl FnMut(&Value),
+) -> Result<()> {
     let path = objects.resource_named(resource)?.path("", "");
     objects.list(&path, visit).await
 }

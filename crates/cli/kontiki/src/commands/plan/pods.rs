@@ -113,13 +113,15 @@ impl Batch {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::ResourceId;
+
     use super::super::changes::Action;
     use super::*;
 
     fn change(old: Option<Value>, new: Value) -> Change {
         Change {
             title: String::new(),
-            resource: String::new(),
+            resource: ResourceId::new(""),
             action: Action::Update,
             differences: Vec::new(),
             old,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::time;
-use kontiki_base::resources;
+use kontiki_base::resources::{self, ResourceId};
 use kontiki_state::{Object, Snapshot};
 
 use super::claims::{Claims, Reference};
@@ -112,7 +112,7 @@ impl BoundObjects {
     }
 
     /// Succeeds if the object exists with the same uid, and its deletion is not overdue.
-    fn find(&self, resource: &str, namespace: &str, reference: &Reference) -> Option<()> {
+    fn find(&self, resource: &ResourceId, namespace: &str, reference: &Reference) -> Option<()> {
         let object = self.snapshot.find(resource, namespace, &reference.name)?;
         let is_same = *object.header.uid == *reference.uid;
         (is_same && !self.is_gone(&object)).then_some(())

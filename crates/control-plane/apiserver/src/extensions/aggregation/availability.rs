@@ -43,7 +43,7 @@ impl ApiServer {
     pub async fn monitor_extensions(self, is_writer: impl Fn() -> bool + Send + Sync) {
         let changed = Arc::new(Notify::new());
         let waker = Arc::clone(&changed);
-        let services = Interest::resource(Arc::clone(KIND.resource()));
+        let services = Interest::resource(KIND.resource().clone());
         let wake = Arc::new(move || waker.notify_one());
         let _subscription = self.store().subscribe(&services, wake);
         loop {

@@ -1,6 +1,7 @@
 //! Tests of conversion webhooks: the validation of responses, and calls to a real TLS server.
 
 use futures::StreamExt as _;
+use kontiki_base::resources::ResourceId;
 use serde_json::{Value, json};
 
 use super::*;
@@ -89,7 +90,7 @@ async fn webhook_converts_between_versions() {
     let stored = server
         .store()
         .snapshot()
-        .find("people.example.com", "", "ada");
+        .find(&ResourceId::new("people.example.com"), "", "ada");
     assert_eq!(
         stored.expect("stored").value()["spec"],
         json!({"name": "Ada Lovelace"})

@@ -29,10 +29,9 @@ impl std::fmt::Debug for Identity {
 }
 
 impl Identity {
-    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, String> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
-        let chain = chain.map_err(|error| format!("certificate: {error}"))?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("key: {error}"))?;
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, rustls::pki_types::pem::Error> {
+        let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>()?;
+        let key = PrivateKeyDer::from_pem_slice(key)?;
         Ok(Self { chain, key })
     }
 }

@@ -39,7 +39,7 @@ impl Staged {
     /// The updates of quotas by this operation and those before it, from which the next one continues.
     pub(super) fn take_charges(&mut self) -> Vec<Op> {
         let is_charge =
-            |op: &Op| matches!(op, Op::Update { key, .. } if &*key.resource == RESOURCE_QUOTAS);
+            |op: &Op| matches!(op, Op::Update { key, .. } if key.resource == RESOURCE_QUOTAS);
         // The first operation is the write itself, even if it updates a quota.
         let rest = self.ops.split_off(self.ops.len().min(1));
         let (charges, kept) = rest.into_iter().partition(is_charge);

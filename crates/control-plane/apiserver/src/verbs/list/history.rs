@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use kontiki_base::limits;
+use kontiki_base::resources::ResourceId;
 use kontiki_state::{Object, Revision, Snapshot, Store};
 use parking_lot::Mutex;
 
@@ -58,7 +59,11 @@ impl View {
     }
 
     /// The view at a past revision, or `None` if the watch ring no longer reaches back that far.
-    pub(crate) fn rewound(store: &Store, resource: &str, revision: Revision) -> Option<Self> {
+    pub(crate) fn rewound(
+        store: &Store,
+        resource: &ResourceId,
+        revision: Revision,
+    ) -> Option<Self> {
         let snapshot = store.snapshot();
         if snapshot.revision() == revision {
             return Some(Self::now(snapshot));
@@ -92,7 +97,7 @@ impl View {
         &self.snapshot
     }
 
-    pub(crate) fn count(&self, resource: &str) -> u64 {
+    pub(crate) fn count(&self, resource: &ResourceId) -> u64 {
         if self.reverted.is_empty() {
             return self.snapshot.count(resource) as u64;
         }
@@ -102,14 +107,19 @@ impl View {
     /// The objects whose indexed field has a value, in order. `None` if the index belongs to another revision.
     pub(crate) fn by_index(
         &self,
-        resource: &str,
+        resource: &ResourceId,
         (field, value): &(Arc<str>, Arc<str>),
     ) -> Option<Vec<Arc<Object>>> {
         let is_now = self.reverted.is_empty();
         is_now.then(|| self.snapshot.by_field(resource, field, value))
     }
 
-    pub(crate) fn find(&self, resource: &str, namespace: &str, name: &str) -> Option<Arc<Object>> {
+    pub(crate) fn find(
+        &self,
+        resource: &ResourceId,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Arc<Object>> {
         match self.reverted.get(&(Arc::from(namespace), Arc::from(name))) {
             Some(reverted) => reverted.clone(),
             None => self.snapshot.find(resource, namespace, name),
@@ -119,7 +129,7 @@ impl View {
     /// Objects in order, as `Snapshot::list`.
     pub(crate) fn list<'a>(
         &'a self,
-        resource: &str,
+        resource: &ResourceId,
         namespace: Option<&'a str>,
         after: Option<(&'a str, &'a str)>,
     ) -> impl Iterator<Item = Arc<Object>> + use<'a> {

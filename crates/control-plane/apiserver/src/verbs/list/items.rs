@@ -5,6 +5,7 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 use std::vec;
 
+use kontiki_base::resources::ResourceId;
 use kontiki_state::Object;
 
 use crate::verbs::list::history::View;
@@ -23,7 +24,7 @@ pub struct Items {
 #[derive(Debug)]
 pub(crate) struct Remainder {
     pub(crate) view: View,
-    pub(crate) resource: Arc<str>,
+    pub(crate) resource: ResourceId,
     pub(crate) namespace: Option<String>,
     pub(crate) after: Option<(String, String)>,
 }

@@ -162,6 +162,7 @@ fn subject(text: &str) -> Option<Subject> {
 mod tests {
     use std::collections::BTreeSet;
 
+    use kontiki_base::resources::ResourceId;
     use kontiki_kinds::by_resource;
 
     use super::*;
@@ -186,7 +187,9 @@ mod tests {
             if namespaced {
                 object["metadata"]["namespace"] = default.namespace.as_str().into();
             }
-            let errors = by_resource(resource).unwrap().validate(&object, None);
+            let errors = by_resource(&ResourceId::new(resource))
+                .unwrap()
+                .validate(&object, None);
             assert_eq!(errors, [], "{}", default.name);
             assert_ne!(
                 default.rules.is_empty(),

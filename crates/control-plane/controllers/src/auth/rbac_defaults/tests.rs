@@ -1,5 +1,7 @@
 //! How a new leader creates and repairs the default roles.
 
+use kontiki_base::resources::{NAMESPACES, ResourceId};
+
 use super::*;
 use crate::auth::cluster_role_aggregation::ClusterRoleAggregation;
 use crate::framework::testing::TestStore;
@@ -20,12 +22,21 @@ impl TestStore {
 
     fn change(&self, resource: &str, name: &str, change: impl FnOnce(&mut Value)) {
         let mut plan = Plan::default();
-        plan.edit(&self.snapshot().find(resource, "", name).unwrap(), change);
+        plan.edit(
+            &self
+                .snapshot()
+                .find(&ResourceId::new(resource), "", name)
+                .unwrap(),
+            change,
+        );
         self.apply(plan);
     }
 
     fn get(&self, resource: &str, name: &str) -> Value {
-        self.snapshot().find(resource, "", name).unwrap().value()
+        self.snapshot()
+            .find(&ResourceId::new(resource), "", name)
+            .unwrap()
+            .value()
     }
 }
 
@@ -105,9 +116,9 @@ fn namespaced_roles_wait_for_their_namespace() {
     assert_eq!(store.snapshot().len(), 0);
     let mut plan = Plan::default();
     let namespace = json!({"metadata": {"name": "kube-system"}});
-    plan.create_value("namespaces", namespace);
+    plan.create_value(NAMESPACES, namespace);
     store.apply(plan);
     store.apply(store.reconcile(&RbacDefaults, &key));
-    assert_eq!(store.snapshot().count("roles.rbac.authorization.k8s.io"), 6);
+    assert_eq!(store.snapshot().count(&ResourceId::new(ROLES)), 6);
     assert_eq!(store.reconcile(&RbacDefaults, &key).writes, []);
 }

@@ -1,15 +1,12 @@
 //! Creates pods on nodes that lack one, and deletes pods from nodes that should not have one.
 
-use k8s_openapi::api::apps::v1::RollingUpdateDaemonSet;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
 
 use super::Reconciler;
 use super::template::failures_before;
 use crate::framework::pods::{is_available, is_bound, is_deleting, is_ready};
 use crate::framework::prelude::*;
-use crate::workloads::int_or_percent::scaled;
 
 /// The minimum age at which the replacement of a failed pod is replaced when it fails too. The delay doubles up to the cap, so
 /// that a node that rejects pods is not overwhelmed (upstream's `failedPodsBackoff`).
@@ -31,27 +28,14 @@ impl Reconciler<'_> {
         strategy.and_then(|strategy| strategy.type_.as_deref()) != Some("OnDelete")
     }
 
-    fn rolling(&self) -> Option<&RollingUpdateDaemonSet> {
-        let strategy = self.spec.update_strategy.as_ref()?;
-        strategy
-            .rolling_update
-            .as_ref()
-            .filter(|_| self.is_rolling_update())
-    }
-
     /// `maxSurge` in pods, given the number of nodes that should run one.
     pub fn max_surge(&self, desired: i32) -> i32 {
-        let surge = self
-            .rolling()
-            .and_then(|rolling| rolling.max_surge.as_ref());
-        surge.map_or(0, |surge| scaled(surge, desired, true))
+        self.surge.scaled(desired, true)
     }
 
     /// `maxUnavailable` in nodes. It is at least 1 if there is no surge.
     pub fn max_unavailable(&self, desired: i32) -> i32 {
-        let one = IntOrString::Int(1);
-        let rolling = self.rolling().and_then(|it| it.max_unavailable.as_ref());
-        let limit = scaled(rolling.unwrap_or(&one), desired, true);
+        let limit = self.unavailable.scaled(desired, true);
         if limit == 0 && self.max_surge(desired) == 0 {
             1
         } else {

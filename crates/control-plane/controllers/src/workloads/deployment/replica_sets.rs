@@ -331,7 +331,10 @@ impl Reconciler<'_> {
 
     /// Scales a ReplicaSet and sets the annotations that proportional scaling reads. Returns whether the size changed.
     pub fn scale_set(&mut self, new: bool, idx: usize, replicas: i32) -> bool {
-        let (desired, max) = (self.replicas(), self.replicas() + self.max_surge());
+        let (desired, max) = (
+            self.replicas(),
+            self.replicas().saturating_add(self.max_surge()),
+        );
         let set = if new {
             self.new.as_mut()
         } else {

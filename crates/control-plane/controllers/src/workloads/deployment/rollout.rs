@@ -61,7 +61,7 @@ impl Reconciler<'_> {
             return self.replicas();
         }
         let total: i32 = self.old.iter().map(WorkingSet::replicas).sum::<i32>() + new.replicas();
-        let room = self.replicas() + self.max_surge() - total;
+        let room = self.replicas().saturating_add(self.max_surge()) - total;
         if room <= 0 {
             return new.replicas();
         }

@@ -62,7 +62,7 @@ impl Reconciler<'_> {
 
     fn scale_in_proportion(&mut self, active: Vec<usize>, new_active: bool) {
         let allowed = if self.replicas() > 0 {
-            self.replicas() + self.max_surge()
+            self.replicas().saturating_add(self.max_surge())
         } else {
             0
         };
@@ -132,7 +132,7 @@ impl Reconciler<'_> {
         if self.replicas() == 0 {
             return -set.replicas();
         }
-        let max = self.replicas() + self.max_surge();
+        let max = self.replicas().saturating_add(self.max_surge());
         let status_replicas = self
             .deployment
             .status

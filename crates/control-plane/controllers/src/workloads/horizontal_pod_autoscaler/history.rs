@@ -8,6 +8,8 @@ use k8s_openapi::api::autoscaling::v2::{
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::Error;
+
 const ANNOTATION: &str = "autoscaling.kontiki.io/recent";
 /// The longest stabilization window or policy period that validation permits.
 const MAX_WINDOW_MS: u64 = 3_600_000;
@@ -25,12 +27,12 @@ pub struct History {
 }
 
 impl History {
-    pub fn load(hpa: &HorizontalPodAutoscaler) -> Self {
+    pub fn load(hpa: &HorizontalPodAutoscaler) -> Result<Self, Error> {
         let annotations = hpa.metadata.annotations.as_ref();
-        let text = annotations.and_then(|annotations| annotations.get(ANNOTATION));
-        // An annotation that somebody else has corrupted is ignored, and overwritten by the next write.
-        text.and_then(|text| serde_json::from_str(text).ok())
-            .unwrap_or_default()
+        match annotations.and_then(|annotations| annotations.get(ANNOTATION)) {
+            Some(text) => Ok(serde_json::from_str(text)?),
+            None => Ok(Self::default()),
+        }
     }
 
     pub fn write(&self, object: &mut Value) {
@@ -131,6 +133,6 @@ mod tests {
         }});
         history.write(&mut object);
         let hpa: HorizontalPodAutoscaler = serde_json::from_value(object).unwrap();
-        assert_eq!(History::load(&hpa), history);
+        assert_eq!(History::load(&hpa).unwrap(), history);
     }
 }

@@ -64,6 +64,6 @@ fn pods_of_deleted_job(view: &View<'_>, job: &Object) -> Vec<WorkKey> {
         return Vec::new();
     }
     let owned = view.snapshot.by_owner(&job.header.uid).into_iter();
-    let pods = owned.filter(|object| &*object.key.resource == PODS);
+    let pods = owned.filter(|object| object.key.resource == PODS);
     pods.map(|pod| WorkKey::for_object(&pod)).collect()
 }

@@ -7,14 +7,13 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::StatefulSetStatus;
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
 
 use super::identity::{self, ordinal, revision_of};
 use super::{BURST, Reconciler};
 use crate::framework::pods::{is_deleting, is_finished};
 use crate::framework::prelude::*;
-use crate::workloads::int_or_percent::scaled;
+use crate::workloads::int_or_percent::IntOrPercent;
 
 /// Whether to continue with the next step.
 #[derive(PartialEq, Eq)]
@@ -65,7 +64,7 @@ impl Reconciler<'_> {
             return Ok(());
         }
         if self.is_rolling_update() {
-            self.roll(&replicas, status);
+            self.roll(&replicas, status)?;
         }
         Ok(())
     }
@@ -171,13 +170,15 @@ impl Reconciler<'_> {
 
     /// Deletes pods of old revisions in descending order of their ordinals: all that are not available, and as many others as
     /// `maxUnavailable` allows.
-    fn roll(&mut self, replicas: &Slots<'_>, status: &mut StatefulSetStatus) {
+    fn roll(&mut self, replicas: &Slots<'_>, status: &mut StatefulSetStatus) -> Result<(), Error> {
         let strategy = self.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.clone());
         let rolling = rolling.unwrap_or_default();
         let partition = usize::try_from(rolling.partition.unwrap_or(0)).unwrap_or(0);
-        let max_unavailable = rolling.max_unavailable.unwrap_or(IntOrString::Int(1));
-        let max_unavailable = scaled(&max_unavailable, self.replicas(), false).max(1);
+        let max_unavailable =
+            IntOrPercent::parse(rolling.max_unavailable.as_ref(), IntOrPercent::Int(1))?
+                .scaled(self.replicas(), false)
+                .max(1);
         let update = self.update.name.clone();
         let mut broken: Vec<&Stored<Pod>> = Vec::new();
         let mut serving: Vec<&Stored<Pod>> = Vec::new();
@@ -203,6 +204,7 @@ impl Reconciler<'_> {
             let current = status.current_replicas.unwrap_or(0) - 1;
             status.current_replicas = (current > 0).then_some(current);
         }
+        Ok(())
     }
 
     fn create(&mut self, ordinal: i32, current_replicas: i32) {

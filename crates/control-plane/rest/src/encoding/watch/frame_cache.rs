@@ -95,12 +95,14 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::PODS;
+
     use super::*;
 
     #[test]
     fn cache_size_is_bounded() {
         let entry = |size_bytes: usize| {
-            let key = kontiki_state::Key::new("pods", "default", "web");
+            let key = kontiki_state::Key::new(PODS, "default", "web");
             let frame = Bytes::from(vec![0; size_bytes / 2]);
             let object = Arc::new(Object::new(key, 1, 1, Default::default(), frame.clone()));
             Entry { object, frame }

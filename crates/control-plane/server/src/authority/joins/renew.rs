@@ -78,7 +78,7 @@ impl JoinService {
             let csr = kontiki_pki::Request::parse(&request.csr_pem).map_err(bad_request)?;
             let mut requested = csr.hosts;
             let source = request.peer.map(|it| it.ip().to_canonical().to_string());
-            let source = source.filter(|it| check_host(it, &self.service_ip).is_ok());
+            let source = source.filter(|it| check_host(it, self.service_ip).is_ok());
             // A gateway whose machine got a new address proves that it has it by connecting from there.
             requested.retain(|host| subject.hosts.contains(host) || source.as_ref() == Some(host));
             requested.sort();

@@ -202,7 +202,7 @@ async fn ephemeral_container_has_a_termination_message() {
 fn set_config(rig: &Rig, name: &str, data: Option<Value>) {
     let object = data.map(|data| json!({"metadata": {"name": name}, "data": data}));
     let change = kontiki_proto::node::AssignmentChange {
-        resource: resources::CONFIG_MAPS.into(),
+        resource: resources::CONFIG_MAPS.to_string(),
         namespace: "default".into(),
         name: name.into(),
         object_json: object.map_or_else(String::new, |it| it.to_string()).into(),
