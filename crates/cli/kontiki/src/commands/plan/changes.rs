@@ -26,7 +26,7 @@ pub enum Action {
 pub struct Change {
     /// Kind and name, such as `Deployment default/web`.
     pub title: String,
-    /// Resource with its group, as quotas name it.
+    /// Empty if the cluster does not know the kind yet.
     pub resource: ResourceId,
     pub action: Action,
     pub differences: Vec<Difference>,
@@ -48,7 +48,7 @@ impl Change {
         let mut title = format!("{kind} {name}");
         let Ok(resource) = objects.resource_of(manifest) else {
             // Another manifest of the plan may define the kind.
-            return Ok(Self::new(title, String::new(), None, new, false));
+            return Ok(Self::new(title, ResourceId::new(""), None, new, false));
         };
         if resource.is_namespaced {
             let own = manifest["metadata"]["namespace"].as_str();
