@@ -1,6 +1,6 @@
 //! How a new leader creates and repairs the default roles.
 
-use kontiki_base::resources::{NAMESPACES, ResourceId};
+use kontiki_base::resources::{self, NAMESPACES, ResourceId};
 
 use super::*;
 use crate::auth::cluster_role_aggregation::ClusterRoleAggregation;
@@ -119,6 +119,6 @@ fn namespaced_roles_wait_for_their_namespace() {
     plan.create_value(NAMESPACES, namespace);
     store.apply(plan);
     store.apply(store.reconcile(&RbacDefaults, &key));
-    assert_eq!(store.snapshot().count(&ResourceId::new(ROLES)), 6);
+    assert_eq!(store.snapshot().count(resources::ROLES), 6);
     assert_eq!(store.reconcile(&RbacDefaults, &key).writes, []);
 }
