@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
 use kontiki_base::resources::NODES;
 use serde_json::json;
 
@@ -29,15 +30,7 @@ impl Controller for NodeIpam {
 
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        let (cluster, mask) = (view.settings.cluster_cidr, view.settings.node_mask);
-        let too_small = |_| {
-            Error::Invalid(format!(
-                "cluster CIDR {cluster} is smaller than the CIDR of one node"
-            ))
-        };
-        let ipv4 = cluster.ipv4.subnets(mask).map_err(too_small)?;
-        let ipv6 = cluster.ipv6.map(|network| network.subnets(IPV6_NODE_MASK));
-        let mut ipv6 = ipv6.transpose().map_err(too_small)?;
+        let all = node_cidrs(view.settings.cluster_cidr, view.settings.node_mask)?;
         let (nodes, undecodable) = view.list_with_undecodable::<Node>(None);
         let cidr = |node: &Node| node.spec.as_ref().and_then(|spec| spec.pod_cidr.clone());
         let mut used: BTreeSet<String> = nodes.iter().filter_map(|node| cidr(node)).collect();
@@ -47,13 +40,7 @@ impl Controller for NodeIpam {
             value["spec"]["podCIDR"].as_str().map(str::to_owned)
         };
         used.extend(undecodable.iter().filter_map(raw_cidr));
-        // A node gets the subnets with the same index in both families.
-        let mut free = ipv4
-            .map_while(|ipv4| match &mut ipv6 {
-                Some(ipv6) => Some((ipv4.to_string(), Some(ipv6.next()?.to_string()))),
-                None => Some((ipv4.to_string(), None)),
-            })
-            .filter(|(node_cidr, _)| !used.contains(node_cidr));
+        let mut free = all.filter(|(node_cidr, _)| !used.contains(node_cidr));
         for node in nodes.iter().filter(|node| needs_cidr(node)) {
             let Some((node_cidr, ipv6)) = free.next() else {
                 let message = format!("Node {} status is now: CIDRNotAvailable", node.name());
@@ -83,4 +70,52 @@ fn needs_cidr(node: &Node) -> bool {
     let labels = node.metadata.labels.as_ref();
     spec.and_then(|spec| spec.pod_cidr.as_ref()).is_none()
         && !labels.is_some_and(|labels| labels.contains_key(HOLLOW))
+}
+
+/// Splits the cluster's network into the CIDRs of nodes. A node gets the subnets with the same index in both families.
+fn node_cidrs(
+    cluster: ClusterNetwork,
+    mask: u8,
+) -> Result<impl Iterator<Item = (String, Option<String>)>, Error> {
+    let too_small = |_| {
+        Error::Invalid(format!(
+            "cluster CIDR {cluster} is smaller than the CIDR of one node"
+        ))
+    };
+    let ipv4 = cluster.ipv4.subnets(mask).map_err(too_small)?;
+    let ipv6 = cluster.ipv6.map(|network| network.subnets(IPV6_NODE_MASK));
+    let mut ipv6 = ipv6.transpose().map_err(too_small)?;
+    Ok(ipv4.map_while(move |ipv4| match &mut ipv6 {
+        Some(ipv6) => Some((ipv4.to_string(), Some(ipv6.next()?.to_string()))),
+        None => Some((ipv4.to_string(), None)),
+    }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn split(cidr: &str, mask: u8) -> Option<Vec<(String, Option<String>)>> {
+        Some(node_cidrs(cidr.parse().ok()?, mask).ok()?.collect())
+    }
+
+    #[test]
+    fn cluster_cidrs_are_validated_and_split() {
+        let ipv4 = split("10.244.0.0/16", 24).unwrap();
+        assert_eq!((ipv4[0].0.as_str(), ipv4.len()), ("10.244.0.0/24", 256));
+        let both = split("10.0.0.0/8,fd00:10:244::/56", 24).unwrap();
+        assert_eq!(
+            (both[0].1.as_deref(), both.len()),
+            (Some("fd00:10:244::/64"), 256)
+        );
+        for (cidr, mask) in [
+            ("10.244.0.0", 24),
+            ("10.0.0.0/16", 8),
+            ("x/16", 24),
+            ("10.244.0.0/16,fd00::/80", 24),
+            ("10.244.0.0/16,10.0.0.0/8", 24),
+        ] {
+            assert_eq!(split(cidr, mask), None, "{cidr} {mask}");
+        }
+    }
 }
