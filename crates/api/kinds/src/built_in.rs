@@ -115,7 +115,8 @@ pub fn stored() -> impl Iterator<Item = &'static Kind> {
 
 /// The stored kind of a resource.
 pub fn by_resource(id: &ResourceId) -> Option<&'static Kind> {
-    stored().find(|kind| kind.resource() == id)
+    let (plural, group) = id.split_once('.').unwrap_or((id, ""));
+    stored().find(|kind| kind.plural() == plural && kind.group() == group)
 }
 
 /// The kind for the group, version and resource of a request path.
@@ -171,7 +172,8 @@ mod tests {
         let names: Vec<&str> = table.split('"').skip(1).step_by(2).collect();
         assert!(names.contains(&"pods"));
         for name in names.into_iter().filter(is_built_in) {
-            assert!(by_resource(&ResourceId::new(name)).is_some(), "{name}");
+            let kind = by_resource(&ResourceId::new(name));
+            assert_eq!(kind.map(|kind| kind.resource().as_str()), Some(name));
         }
     }
 

@@ -196,7 +196,7 @@ fn validate_pod_cidrs(node: &Value) -> Vec<FieldError> {
         .collect();
     let mut errors = Vec::new();
     for (idx, cidr) in cidrs.iter().enumerate() {
-        if kontiki_apimachinery::ip::Cidr::parse(cidr).is_none() {
+        if !is_cidr(cidr) {
             let detail = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
             let field = format!("spec.podCIDRs[{idx}]");
             errors.push(FieldError::invalid(field, cidr, detail));
@@ -208,6 +208,19 @@ fn validate_pod_cidrs(node: &Value) -> Vec<FieldError> {
         errors.push(FieldError::invalid("spec.podCIDRs", &cidrs, detail));
     }
     errors
+}
+
+fn is_cidr(text: &str) -> bool {
+    let Some((address, length)) = text.split_once('/') else {
+        return false;
+    };
+    let Ok(address) = address.parse::<std::net::IpAddr>() else {
+        return false;
+    };
+    let max_length = if address.is_ipv4() { 32 } else { 128 };
+    length
+        .parse::<u32>()
+        .is_ok_and(|length| length <= max_length)
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
