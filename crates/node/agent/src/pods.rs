@@ -25,8 +25,9 @@ use tokio::task::JoinHandle;
 use crate::cache::ChangedResources;
 use crate::pod::{PodExt as _, is_critical, is_static, static_pod_uid};
 use crate::pods::admission::{Rejection, is_new, pods_to_preempt};
+use crate::pods::worker::checkpoint::{self, Checkpoint};
 use crate::pods::worker::mailbox::{Eviction, Mailbox};
-use crate::pods::worker::{Worker, WorkerDeps};
+use crate::pods::worker::{Worker, WorkerDeps, teardown};
 use crate::volumes::{claims, dirs};
 use crate::{csi, devices};
 
@@ -48,6 +49,13 @@ struct WorkerHandle {
     mailbox: Arc<Mailbox>,
     pod: Arc<Pod>,
     task: JoinHandle<()>,
+}
+
+enum Admission {
+    /// The pod has just been checked.
+    Checked(Result<(), Rejection>),
+    /// The pod needs no check: it has ended, is not assigned, or was checked by the previous agent.
+    Known,
 }
 
 impl Drop for PodManager {
@@ -79,12 +87,21 @@ impl PodManager {
                 }
             }
             // A finished worker is kept while its pod is assigned, so that the pod does not start again.
-            workers.retain(|uid, entry| desired.contains_key(uid) || !entry.task.is_finished());
-            // If there is not enough capacity for all pods, older ones have precedence.
+            workers.retain(|uid, entry| {
+                let is_gone = !desired.contains_key(uid) && entry.task.is_finished();
+                if is_gone {
+                    checkpoint::remove(&self.deps.node, uid);
+                }
+                !is_gone
+            });
+            // If there is not enough capacity for all pods, those that have started have precedence, and then older ones.
             let mut desired: Vec<_> = desired.into_iter().collect();
             desired.sort_by_cached_key(|(uid, pod)| {
+                let has_started = workers.contains_key(uid)
+                    || !is_new(pod)
+                    || checkpoint::exists(&self.deps.node, uid);
                 let created = pod.metadata.creation_timestamp.as_ref();
-                (created.map(time::unix_ms), uid.clone())
+                (!has_started, created.map(time::unix_ms), uid.clone())
             });
             for (uid, pod) in desired {
                 self.assign(&mut workers, uid, pod);
@@ -130,15 +147,31 @@ impl PodManager {
         if is_static(&pod) && workers.values().any(is_predecessor) {
             return;
         }
-        let is_terminal = pod.phase().is_terminal();
-        let rejection = if is_terminal {
-            None
+        let entry = if pod.phase().is_terminal() {
+            self.spawn_worker(pod, Admission::Known)
+        } else if let Some(saved) = Checkpoint::load(&self.deps.node, &uid) {
+            self.resume(pod, &saved)
         } else {
             self.preempt_for(workers, &pod);
-            self.deps.admitter.admit(&pod).err()
+            let admitted = self.deps.admitter.admit(&pod);
+            self.spawn_worker(pod, Admission::Checked(admitted))
         };
-        let entry = self.spawn_worker(pod, rejection);
         workers.insert(uid, entry);
+    }
+
+    /// Takes over a pod that the previous agent has admitted or rejected, which its status may not show.
+    fn resume(&self, pod: Arc<Pod>, saved: &Checkpoint) -> WorkerHandle {
+        let failure = saved.failure.as_ref();
+        if !failure.is_some_and(|failure| failure.is_rejection) {
+            self.deps.admitter.readmit(&pod);
+        }
+        let is_evicted = failure.is_some_and(|failure| failure.eviction_grace_s.is_some());
+        if is_evicted {
+            self.deps.admitter.mark_evicted(pod.uid());
+        }
+        let mut entry = self.spawn_worker(pod, Admission::Known);
+        entry.is_evicted = is_evicted;
+        entry
     }
 
     /// Preempts other pods if a critical pod lacks only resources (upstream `CriticalPodAdmissionHandler`).
@@ -173,13 +206,14 @@ impl PodManager {
         entry.mailbox.evict(eviction);
     }
 
-    fn spawn_worker(&self, pod: Arc<Pod>, rejection: Option<Rejection>) -> WorkerHandle {
+    fn spawn_worker(&self, pod: Arc<Pod>, admission: Admission) -> WorkerHandle {
         let mailbox = Arc::new(Mailbox::default());
         let deps = Arc::clone(&self.deps);
         let mut worker = Box::new(Worker::new(deps.clone(), mailbox.clone(), pod.clone()));
         // A critical pod may have been admitted with the resources of pods that are still terminating.
-        let must_wait = rejection.is_none() && is_critical(&pod) && is_new(&pod);
-        if let Some(rejection) = rejection {
+        let is_admitted = matches!(admission, Admission::Checked(Ok(())));
+        let must_wait = is_admitted && is_critical(&pod) && is_new(&pod);
+        if let Admission::Checked(Err(rejection)) = admission {
             worker.reject(rejection);
         }
         let (worker_mailbox, assigned) = (Arc::clone(&mailbox), Arc::clone(&pod));
@@ -253,6 +287,7 @@ impl PodManager {
         }
         self.release_orphan_networks();
         self.remove_stale_dirs();
+        self.remove_stale_checkpoints();
         self.deps.log_links.sweep();
         Ok(())
     }
@@ -267,7 +302,7 @@ impl PodManager {
             pod = uid,
             "removing the remains of a pod that is not assigned to this node"
         );
-        let entry = self.spawn_worker(Arc::new(pod_from_labels(uid, labels)), None);
+        let entry = self.spawn_worker(Arc::new(pod_from_labels(uid, labels)), Admission::Known);
         entry.mailbox.removed();
         workers.insert(uid.to_owned(), entry);
     }
@@ -296,6 +331,18 @@ impl PodManager {
                 && let Err(error) = dirs::remove(&entry.path())
             {
                 tracing::warn!(%error, pod = uid, "failed to remove a pod's directory");
+            }
+        }
+    }
+
+    /// Removes the checkpoints of pods that were deleted while no agent ran, or just as their worker finished.
+    fn remove_stale_checkpoints(&self) {
+        let workers = self.workers.lock();
+        let has_ended = |entry: &WorkerHandle| entry.was_removed && entry.task.is_finished();
+        let desired = self.deps.cache.desired_pods();
+        for uid in checkpoint::pods(&self.deps.node) {
+            if !desired.contains_key(&uid) && workers.get(&uid).is_none_or(has_ended) {
+                checkpoint::remove(&self.deps.node, &uid);
             }
         }
     }
@@ -362,8 +409,10 @@ fn pod_from_labels(uid: &str, container_labels: &BTreeMap<String, String>) -> Po
     }
 }
 
-/// Removes all containers and pod directories of a node that is removed for good.
+/// Removes all containers and pod directories of a node. Checkpoints stay with the data directory, so that nothing runs twice if
+/// the node starts again.
 pub async fn remove_everything(deps: &WorkerDeps) -> Result<(), RuntimeError> {
+    teardown::record_all(deps).await?;
     for container in deps.runtime.list(deps.node.label_selector()).await? {
         deps.runtime.remove(&container.id).await?;
         deps.log_links.remove(&container.id, &container.labels);

@@ -129,6 +129,17 @@ impl Fake {
         id.is_some_and(|id| self.end(&id, code, false))
     }
 
+    /// Removes all containers that do not run, like `docker container prune`.
+    pub fn prune(&self) {
+        let mut state = self.0.state.lock();
+        let containers = &mut state.containers;
+        let stopped = containers.extract_if(.., |_, it| !it.state.is_running());
+        for (id, container) in stopped.collect::<Vec<_>>() {
+            state.specs.remove(&id);
+            self.emit_event(&container, EventKind::Removed);
+        }
+    }
+
     pub fn running(&self, name_prefix: &str) -> Option<String> {
         let state = self.0.state.lock();
         let is_match = |it: &&Container| it.name.starts_with(name_prefix) && it.state.is_running();

@@ -9,6 +9,8 @@ pub const POD_NAME: &str = "kontiki.pod-name";
 pub const CONTAINER: &str = "kontiki.container";
 /// How often the container had been started before: 0 for the first.
 pub const ATTEMPT: &str = "kontiki.attempt";
+/// The id of the pause container whose namespaces the container has joined; absent on containers of older agents.
+pub const SANDBOX: &str = "kontiki.sandbox";
 /// The pod's address, on the pause container; absent for pods on the host's network.
 pub const POD_IP: &str = "kontiki.pod-ip";
 /// Image as the pod spec spells it.

@@ -136,6 +136,11 @@ impl PodAdmitter {
         Ok(())
     }
 
+    /// Allocates resources to a pod that was admitted before the agent restarted.
+    pub fn readmit(&self, pod: &Pod) {
+        allocate(&mut self.allocated.lock(), pod);
+    }
+
     /// The resources to free by preemption for a critical pod that passes all other checks.
     pub fn insufficient_for_critical(&self, pod: &Pod) -> Vec<InsufficientResource> {
         if !is_critical(pod) || !is_new(pod) {

@@ -7,17 +7,22 @@
 //!  deleted or removed:  end containers (hooks, SIGTERM, grace, SIGKILL) ─▶ report ─▶ remove all ─▶ done
 //! ```
 //!
-//! Nothing is lost when a worker or the agent dies: all state is in the containers and their labels.
+//! The worker plans from its record of the pod, which it checks against the engine. A container stays in the record when the
+//! engine loses it. When the agent dies, the next one restores the record from the pod's checkpoint and its status.
 
+pub mod checkpoint;
 mod execute;
+mod history;
 pub mod mailbox;
 pub mod plan;
 pub mod pod_containers;
 mod reclaim;
+mod record;
 mod resize;
 mod sandbox;
 mod start;
 pub mod status;
+pub mod teardown;
 mod termination;
 mod termination_message;
 #[cfg(test)]
@@ -31,6 +36,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
+use kontiki_apimachinery::time;
 use kontiki_proto::node::PodStatusUpdate;
 use kontiki_runtime::{Error as RuntimeError, Runtime};
 
@@ -58,6 +64,9 @@ const RETRY: Duration = Duration::from_secs(2);
 /// Longest time between two checks, in case an event of the engine was lost.
 const RESYNC_PERIOD: Duration = Duration::from_secs(300);
 
+/// The `status.reason` of a pod that was active for longer than `activeDeadlineSeconds`.
+const DEADLINE_EXCEEDED: &str = "DeadlineExceeded";
+
 /// The components that a pod worker calls. All workers of a node share them.
 pub struct WorkerDeps {
     pub node: Arc<NodeInfo>,
@@ -81,7 +90,12 @@ pub struct Worker {
     desired: Option<Arc<Pod>>,
     removed: bool,
     containers: PodContainers,
+    record: record::Record,
     state: WorkerState,
+    /// When the worker was created, on the monotonic clock.
+    created_ms: u64,
+    /// How long the pod had been active by then.
+    active_before_ms: u64,
     probes: BTreeMap<(String, ProbeKind), AbortOnDrop>,
     terminations: BTreeMap<String, Termination>,
     termination_messages: BTreeMap<String, String>,
@@ -89,6 +103,7 @@ pub struct Worker {
     addresses: PodAddresses,
     /// The id of the sandbox that is connected to the network.
     connected: Option<String>,
+    connection: sandbox::Connection,
     volumes: volume_setup::Volumes,
     last: PodStatus,
     published: bool,
@@ -115,14 +130,17 @@ impl Worker {
             host_ip,
             host_ipv6,
         };
-        Self {
+        let mut worker = Self {
             deps,
             mailbox,
             removed: false,
             containers: PodContainers::default(),
+            record: record::Record::default(),
+            created_ms: 0,
+            active_before_ms: 0,
             state: WorkerState {
                 is_terminal,
-                keeps_status: is_terminal && status::is_evicted(&last),
+                keeps_status: status::is_final(&last),
                 // A pod without container statuses has never run here.
                 is_rejected: phase == PodPhase::Failed && last.container_statuses.is_none(),
                 // Containers stay ready when the agent restarts.
@@ -136,6 +154,7 @@ impl Worker {
             waiting: BTreeMap::new(),
             addresses,
             connected: None,
+            connection: sandbox::Connection::default(),
             volumes: volume_setup::Volumes::default(),
             published: false,
             is_reclaimed: false,
@@ -143,8 +162,15 @@ impl Worker {
             last,
             desired: None,
             pod: resize::allocated(&pod),
+        };
+        worker.restore();
+        worker.reserve_address();
+        worker.created_ms = worker.now_ms();
+        if let Some(start) = &worker.last.start_time {
+            // Only the wall clock spans the time in which no agent ran.
+            worker.active_before_ms = worker.unix_ms().saturating_sub(time::unix_ms(start));
         }
-        .resumed(pod)
+        worker.resumed(pod)
     }
 
     /// Continues a resize that began before the agent restarted.
@@ -220,7 +246,7 @@ impl Worker {
         let mut wait = wake_ms.map_or(RESYNC_PERIOD, |at| {
             Duration::from_millis(at.saturating_sub(self.now_ms()).max(10))
         });
-        if has_steps && self.terminations.is_empty() {
+        if has_steps && self.terminations.is_empty() && !self.awaits_network() {
             // The steps may have made further ones possible. Failed starts have their own delay.
             wait = Duration::from_millis(1);
         }
@@ -228,6 +254,7 @@ impl Worker {
             let left_ms = resize.retry_ms.saturating_sub(self.now_ms());
             wait = wait.min(Duration::from_millis(left_ms.max(10)));
         }
+        wait = wait.min(self.until_connection());
         Ok(Some(
             wait.min(self.until_deadline()).min(self.until_volumes()),
         ))
@@ -244,7 +271,13 @@ impl Worker {
         }
     }
 
+    /// The monotonic clock, on which all delays and deadlines of the worker lie.
     fn now_ms(&self) -> u64 {
+        self.deps.node.clock.monotonic().as_millis() as u64
+    }
+
+    /// The wall clock, for times that are reported. It may be set back or forward at any moment.
+    fn unix_ms(&self) -> u64 {
         self.deps.node.now_ms()
     }
 
@@ -279,7 +312,8 @@ impl Worker {
             self.update_pod(pod);
         }
         self.removed |= inbox.removed;
-        if let Some(eviction) = inbox.eviction.filter(|_| self.state.failed.is_none()) {
+        let has_result = self.state.failed.is_some() || self.state.is_terminal;
+        if let Some(eviction) = inbox.eviction.filter(|_| !has_result) {
             self.state.failed = Some((eviction.reason.to_owned(), eviction.message));
             self.state.eviction_grace_s = Some(eviction.grace_s);
         }
@@ -290,57 +324,15 @@ impl Worker {
             self.volumes.changed();
         }
         if relist || inbox.relist {
-            let selector = self.deps.node.pod_label_selector(self.pod.uid());
-            let found = self.deps.runtime.list(selector).await?;
-            let previous = std::mem::take(&mut self.containers.0);
-            for container in &previous {
-                if found.iter().all(|summary| summary.id != container.id) {
-                    self.forget(&container.id);
-                }
-            }
-            for summary in found {
-                match previous.iter().find(|previous| previous.id == summary.id) {
-                    // Exited containers do not change any more.
-                    Some(same)
-                        if same.state.is_running() == summary.running && !summary.running =>
-                    {
-                        self.containers.0.push(same.clone());
-                    }
-                    _ => self.inspect(&summary.id).await?,
-                }
-            }
+            self.relist().await?;
         } else {
             for id in inbox.touched {
                 self.inspect(&id).await?;
             }
         }
-        if let Err(error) = self.adopt_sandbox().await {
-            tracing::warn!(%error, pod = %self.full_name(), "failed to connect a pod to the network; retrying");
-        }
+        self.containers.assign_sandboxes();
+        self.connect().await;
         self.advance_termination_order();
-        Ok(())
-    }
-
-    async fn inspect(&mut self, id: &str) -> Result<(), RuntimeError> {
-        let found = match self.deps.runtime.inspect(id).await {
-            Ok(found) => Some(found),
-            Err(RuntimeError::NotFound(_)) => None,
-            Err(error) => return Err(error),
-        };
-        self.containers.0.retain(|previous| previous.id != id);
-        let Some(found) = found else {
-            self.forget(id);
-            return Ok(());
-        };
-        if !found.state.is_running() {
-            self.forget(id);
-            if found.exit_code().is_some() && !self.termination_messages.contains_key(id) {
-                let message = self.read_termination_message(&found).await;
-                self.termination_messages.insert(id.to_owned(), message);
-            }
-        }
-        self.deps.log_links.add(&found);
-        self.containers.0.push(found);
         Ok(())
     }
 
@@ -406,9 +398,11 @@ impl Worker {
         }
         for ((id, kind), container, state, probe) in missing {
             let was_ready = kind == ProbeKind::Readiness && self.state.ready.contains(&id);
-            let started_ms = match state {
-                kontiki_runtime::ContainerState::Running { started_ms } => started_ms,
-                _ => 0,
+            let started_ms = match (self.state.launched_ms.get(&container.name), state) {
+                // The clock may have been set since the engine noted the start.
+                (Some(at_ms), _) => self.unix_ms().saturating_sub(self.now_ms() - at_ms),
+                (None, kontiki_runtime::ContainerState::Running { started_ms }) => started_ms,
+                (None, _) => 0,
             };
             let target = ProbeTarget {
                 node: Arc::clone(&self.deps.node),
@@ -430,26 +424,23 @@ impl Worker {
     fn check_deadline(&mut self) {
         if self.until_deadline().is_zero() && self.state.failed.is_none() {
             let message = "Pod was active on the node longer than the specified deadline";
-            self.state.failed = Some(("DeadlineExceeded".to_owned(), message.to_owned()));
-            self.record_normal(None, "DeadlineExceeded", message);
+            self.state.failed = Some((DEADLINE_EXCEEDED.to_owned(), message.to_owned()));
+            self.record_normal(None, DEADLINE_EXCEEDED, message);
         }
     }
 
     fn until_deadline(&self) -> Duration {
         let seconds = self.pod.spec().active_deadline_seconds;
-        let deadline = seconds.zip(self.last.start_time.as_ref());
-        let is_active = self.state.failed.is_none() && !self.state.is_terminal;
-        let Some((seconds, start)) = deadline.filter(|_| is_active) else {
+        let is_active = |_: &i64| !plan::is_finished(&self.pod, &self.containers, &self.state);
+        let Some(seconds) = seconds.filter(is_active) else {
             return RESYNC_PERIOD;
         };
-        let deadline_ms = (seconds.max(0) as u64).saturating_mul(1000);
-        let at_ms = kontiki_apimachinery::time::unix_ms(start).saturating_add(deadline_ms);
-        Duration::from_millis(at_ms.saturating_sub(self.now_ms()))
+        let active_ms = self.active_before_ms + (self.now_ms() - self.created_ms);
+        Duration::from_secs(seconds.max(0) as u64).saturating_sub(Duration::from_millis(active_ms))
     }
 
     fn report(&mut self, terminated: bool) {
-        let sandbox = self.containers.running_sandbox();
-        let connected = sandbox.is_some_and(|it| self.connected.as_ref() == Some(&it.id));
+        let connected = self.has_network();
         let status = status::status(&status::StatusInputs {
             pod: &self.pod,
             containers: &self.containers,
@@ -460,7 +451,7 @@ impl Worker {
             addresses: &self.addresses,
             connected,
             is_terminating: self.is_terminating(),
-            now_ms: self.now_ms(),
+            now_ms: self.unix_ms(),
         });
         self.state.is_terminal |= status.phase().is_terminal();
         if self.state.is_terminal || terminated {
@@ -502,11 +493,7 @@ impl Worker {
 
     async fn remove_old_containers(&mut self) -> Result<(), RuntimeError> {
         for id in self.containers.removable() {
-            self.deps.runtime.remove(&id).await?;
-            for removed in self.containers.0.extract_if(.., |found| found.id == id) {
-                self.deps.log_links.remove(&id, &removed.labels);
-            }
-            self.termination_messages.remove(&id);
+            self.discard(&id).await?;
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::trace;
-use kontiki_runtime::{ContainerSpec, ContainerState, Error as RuntimeError, labels};
+use kontiki_runtime::{ContainerSpec, Error as RuntimeError, labels};
 
 use super::Worker;
 use super::plan::Step;
@@ -29,7 +29,7 @@ impl Worker {
     async fn execute_step(&mut self, step: Step) -> Result<(), RuntimeError> {
         match step {
             Step::CreateSandbox { attempt } => {
-                if attempt > 0 {
+                if attempt > 0 && !self.awaits_network() {
                     let text = "Pod sandbox changed, it will be killed and re-created.";
                     let events = &self.deps.events;
                     events.normal(&self.pod, None, "SandboxChanged", text);
@@ -55,13 +55,13 @@ impl Worker {
         }
     }
 
-    /// Creates a container. If the agent created it before a restart and never started it, that one is reused.
+    /// Creates a container. If the agent created it before a restart, that one is returned, whatever has become of it.
     pub(super) async fn create(&self, spec: &ContainerSpec) -> Result<String, RuntimeError> {
         match self.deps.runtime.create(spec).await {
             Err(RuntimeError::Conflict(_)) => {
                 let found = self.deps.runtime.inspect(&spec.name).await?;
                 let ours = found.labels.get(labels::POD_UID) == spec.labels.get(labels::POD_UID);
-                if ours && found.state == ContainerState::Created {
+                if ours {
                     return Ok(found.id);
                 }
                 self.deps.runtime.remove(&found.id).await?;

@@ -45,7 +45,7 @@ pub struct Resize {
     /// The type and reason of the pod condition that reports it.
     pub condition: (&'static str, &'static str),
     pub message: String,
-    /// When to try again, in Unix milliseconds.
+    /// When to try again, on the monotonic clock.
     pub retry_ms: u64,
 }
 
@@ -53,6 +53,10 @@ pub struct Resize {
 pub struct WorkerState {
     /// Restart back-off by container name.
     pub restarts: BTreeMap<String, RestartBackoff>,
+    /// When each container was last started by this worker, by name. Like all times here, it is on the monotonic clock.
+    pub launched_ms: BTreeMap<String, u64>,
+    /// When the last exit of each container was noticed, by name.
+    pub exited_ms: BTreeMap<String, u64>,
     /// Failed starts by container name, with the time of the next attempt.
     pub failed_starts: BTreeMap<String, (Waiting, u64)>,
     /// The ids of containers whose startup probe has succeeded.
@@ -72,7 +76,7 @@ pub struct WorkerState {
     pub resize: Option<Resize>,
     /// The pod has reached a terminal phase.
     pub is_terminal: bool,
-    /// Its containers are removed, so the last status is all that is known of them.
+    /// The last status is final, whatever becomes of the containers.
     pub keeps_status: bool,
     /// All containers have stopped, but the pod's devices are still in use. This must not be reported yet, because the control
     /// plane would reassign the devices.
@@ -108,7 +112,7 @@ pub struct Plan {
     pub steps: Vec<Step>,
     /// By container name.
     pub waiting: BTreeMap<String, Waiting>,
-    /// Unix milliseconds.
+    /// On the monotonic clock.
     pub wake_ms: Option<u64>,
 }
 
@@ -136,6 +140,26 @@ pub fn is_finished(pod: &Pod, pod_containers: &PodContainers, state: &WorkerStat
     };
     inits.any(|init| !is_sidecar(init) && code(init) != Some(0) && is_over(init))
         || pod.spec().containers.iter().all(is_over)
+        || is_stranded(pod, pod_containers)
+}
+
+/// Whether a pod has lost its sandbox and gets no other, because that would mean starting over (upstream `computePodActions`).
+fn is_stranded(pod: &Pod, containers: &PodContainers) -> bool {
+    let all = pod.init_containers().iter().chain(&pod.spec().containers);
+    let mut own = all.filter(|spec| !is_sidecar_of(pod, spec));
+    let may_restart = |spec: &Spec| {
+        spec.restart_policy.as_ref().is_some_and(|it| it != "Never")
+            || spec.restart_policy_rules.iter().flatten().next().is_some()
+    };
+    pod.restart_policy() == "Never"
+        && containers.running_sandbox().is_none()
+        && !own.clone().any(may_restart)
+        && own.any(|spec| containers.has_run(&spec.name))
+}
+
+/// A regular container may have the restart policy `Always` too, without being a sidecar.
+fn is_sidecar_of(pod: &Pod, spec: &Spec) -> bool {
+    is_sidecar(spec) && pod.init_containers().iter().any(|it| it.name == spec.name)
 }
 
 struct Planner<'a> {
@@ -161,10 +185,9 @@ impl Planner<'_> {
             }
             return;
         };
-        let since = sandbox.created_ms;
         for running in self.containers.running() {
             let name = running.container();
-            if running.created_ms < since {
+            if running.sandbox_id() != Some(sandbox.id.as_str()) {
                 let message = format!("Stopping container {name}: its sandbox is gone");
                 self.stop(running, message);
             } else if let Some(reason) = self.state.kill_requests.get(&running.id) {
@@ -266,12 +289,12 @@ impl Planner<'_> {
                 if !started && !any_started {
                     return false;
                 }
-            } else if !any_started {
+            } else if !any_started && !self.is_done_for_good(init) {
                 match current.map(|found| &found.state) {
                     Some(ContainerState::Exited { code: 0, .. }) => {}
                     Some(ContainerState::Running { .. }) => return false,
-                    Some(ContainerState::Exited { finished_ms, .. }) => {
-                        self.restart(init, *finished_ms);
+                    Some(ContainerState::Exited { .. }) => {
+                        self.restart(init);
                         return false;
                     }
                     Some(ContainerState::Created) | None => {
@@ -284,21 +307,26 @@ impl Planner<'_> {
         true
     }
 
+    /// Init containers run again in a new sandbox, except in a pod that never restarts.
+    fn is_done_for_good(&self, init: &Spec) -> bool {
+        let newest = self.containers.newest(&init.name);
+        self.pod.restart_policy() == "Never" && newest.and_then(|it| it.exit_code()) == Some(0)
+    }
+
     fn keep_running(&mut self, spec: &Spec) {
         match self.containers.newest(&spec.name).map(|found| &found.state) {
             Some(ContainerState::Running { .. }) => {}
-            Some(ContainerState::Exited {
-                code, finished_ms, ..
-            }) => {
+            Some(ContainerState::Exited { code, .. }) => {
                 if should_restart(spec, self.pod.restart_policy(), *code) {
-                    self.restart(spec, *finished_ms);
+                    self.restart(spec);
                 }
             }
             Some(ContainerState::Created) | None => self.start(spec),
         }
     }
 
-    fn restart(&mut self, spec: &Spec, finished_ms: u64) {
+    fn restart(&mut self, spec: &Spec) {
+        let finished_ms = self.state.exited_ms.get(&spec.name).copied().unwrap_or(0);
         let restarts = self.state.restarts.get(&spec.name);
         let Some(at_ms) = restarts.and_then(|backoff| backoff.not_before(finished_ms, self.now_ms))
         else {
@@ -325,7 +353,7 @@ impl Planner<'_> {
             return;
         }
         // A container that was created and not started (the agent died in between) is started now.
-        let attempt = match self.containers.current(&spec.name) {
+        let attempt = match self.containers.newest(&spec.name) {
             Some(found) if found.state == ContainerState::Created => found.attempt(),
             _ => self.containers.next_attempt(&spec.name),
         };

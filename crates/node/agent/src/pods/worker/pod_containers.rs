@@ -1,9 +1,14 @@
-//! The engine's containers of a pod, by container name and attempt.
+//! The recorded containers of a pod, by container name and attempt. The engine may no longer have those that have exited.
 
 use k8s_openapi::api::core::v1::{Container as Spec, Pod};
 use kontiki_runtime::{Container, ContainerState, labels};
 
 use crate::pod::{PodExt as _, is_sidecar};
+
+/// The exit code that a kubelet reports for a container whose result is unknown.
+pub const LOST_CODE: i32 = 137;
+/// The kubelet's message for such a container.
+pub const LOST_MESSAGE: &str = "The container could not be located when the pod was terminated";
 
 /// Reads Kontiki's labels of a container.
 pub trait ContainerExt {
@@ -14,6 +19,12 @@ pub trait ContainerExt {
     fn is_pause(&self) -> bool;
     /// `None` until the container has exited.
     fn exit_code(&self) -> Option<i32>;
+    /// Whether the container has ended with an unknown result.
+    fn is_lost(&self) -> bool;
+    /// The id of the pause container whose namespaces the container has joined.
+    fn sandbox_id(&self) -> Option<&str>;
+    /// The image's registry digest if it was pulled, and otherwise its local id.
+    fn reported_image_id(&self) -> &str;
 }
 
 impl ContainerExt for Container {
@@ -40,12 +51,28 @@ impl ContainerExt for Container {
             _ => None,
         }
     }
+
+    fn is_lost(&self) -> bool {
+        matches!(&self.state, ContainerState::Exited { error, .. } if error == LOST_MESSAGE)
+    }
+
+    fn sandbox_id(&self) -> Option<&str> {
+        self.labels.get(labels::SANDBOX).map(String::as_str)
+    }
+
+    fn reported_image_id(&self) -> &str {
+        self.labels.get(labels::DIGEST).unwrap_or(&self.image_id)
+    }
 }
 
 #[derive(Debug, Clone, Default)]
 pub struct PodContainers(pub Vec<Container>);
 
 impl PodContainers {
+    pub fn get(&self, id: &str) -> Option<&Container> {
+        self.0.iter().find(|found| found.id == id)
+    }
+
     /// The latest attempt of a container.
     pub fn newest(&self, name: &str) -> Option<&Container> {
         self.attempts_of(name).max_by_key(|found| found.attempt())
@@ -75,8 +102,20 @@ impl PodContainers {
 
     /// The latest attempt of a container, if it belongs to the running sandbox.
     pub fn current(&self, name: &str) -> Option<&Container> {
-        let since = self.running_sandbox()?.created_ms;
-        self.newest(name).filter(|found| found.created_ms >= since)
+        self.running_sandbox()?;
+        self.in_newest_sandbox(name)
+    }
+
+    fn in_newest_sandbox(&self, name: &str) -> Option<&Container> {
+        let sandbox = self.sandbox()?.id.as_str();
+        self.newest(name)
+            .filter(|found| found.sandbox_id() == Some(sandbox))
+    }
+
+    /// Whether any attempt of a container has been started.
+    pub fn has_run(&self, name: &str) -> bool {
+        self.attempts_of(name)
+            .any(|found| found.state != ContainerState::Created)
     }
 
     /// Running containers, except for the pause container.
@@ -109,7 +148,7 @@ impl PodContainers {
 
 /// Whether all init containers have succeeded and all sidecars are running.
 pub fn initialized(pod: &Pod, containers: &PodContainers) -> bool {
-    let started = |spec: &Spec| containers.current(&spec.name).is_some();
+    let started = |spec: &Spec| containers.in_newest_sandbox(&spec.name).is_some();
     if pod.spec().containers.iter().any(started) {
         return true;
     }

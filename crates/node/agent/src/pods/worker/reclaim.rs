@@ -6,7 +6,6 @@
 use kontiki_runtime::Error as RuntimeError;
 
 use super::Worker;
-use super::pod_containers::PodContainers;
 use super::status::is_evicted;
 use crate::pod::PodExt as _;
 use crate::volumes::dirs;
@@ -18,7 +17,7 @@ impl Worker {
             return Ok(());
         }
         let reclaimed = if is_evicted(&self.last) {
-            self.remove_evicted().await
+            self.remove_all().await
         } else {
             self.remove_volumes()
         };
@@ -26,13 +25,6 @@ impl Worker {
         self.mailbox.set_settled();
         self.is_reclaimed = reclaimed.is_ok();
         reclaimed
-    }
-
-    async fn remove_evicted(&mut self) -> Result<(), RuntimeError> {
-        self.state.keeps_status = true;
-        self.remove_all().await?;
-        self.containers = PodContainers::default();
-        Ok(())
     }
 
     fn remove_volumes(&self) -> Result<(), RuntimeError> {

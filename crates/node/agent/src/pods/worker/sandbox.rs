@@ -1,6 +1,7 @@
 //! The sandbox of a pod: the pause container that holds its namespaces, and its connection to the network.
 
 use std::net::{IpAddr, Ipv4Addr};
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
@@ -8,12 +9,28 @@ use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_network::{HostPort, PodAttachment};
 use kontiki_runtime::{Error as RuntimeError, labels};
 
-use super::Worker;
+use super::{RESYNC_PERIOD, RETRY, Worker};
 use crate::containers::{etc_files, spec};
 use crate::images;
 use crate::network::services::protocol;
 use crate::pod::PodExt as _;
 use crate::session::api_client;
+
+/// An agent that has just started configures the node's network while its workers already run. For this long, that is no error.
+const NETWORK_GRACE_MS: u64 = 30_000;
+/// Interval at which a worker checks whether the node's network is configured.
+const NETWORK_POLL: Duration = Duration::from_millis(200);
+
+/// Why a pod is not connected to the network yet.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) enum Connection {
+    /// The pod is connected, or has no sandbox to connect.
+    #[default]
+    Settled,
+    AwaitsNetwork,
+    /// Holds the error, which is only logged when it changes.
+    Failed(String),
+}
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
@@ -48,8 +65,13 @@ impl Worker {
 
     /// Creates the pause container, starts it, and connects it to the network.
     pub(super) async fn create_sandbox(&mut self, attempt: u32) -> Result<(), RuntimeError> {
+        self.connection = Connection::Settled;
         let (runtime, hostname) = match self.prepare_sandbox().await {
             Ok(prepared) => prepared,
+            Err(error) if self.is_too_early(&error) => {
+                self.connection = Connection::AwaitsNetwork;
+                return Ok(());
+            }
             Err(error) => return self.fail_sandbox(error),
         };
         if let Err(error) = images::ensure_pause(self.deps.runtime.as_ref()).await {
@@ -67,8 +89,13 @@ impl Worker {
         }
         // This also connects it to the network.
         self.inspect(&id).await?;
-        if let Err(error) = self.adopt_sandbox().await {
-            return self.fail_sandbox(error);
+        match self.adopt_sandbox().await {
+            Ok(()) => {}
+            Err(error) if self.is_too_early(&error) => {
+                self.connection = Connection::AwaitsNetwork;
+                return Ok(());
+            }
+            Err(error) => return self.fail_sandbox(error),
         }
         if self.connected.as_ref() != Some(&id) {
             return self.fail_sandbox(Error::NotConnected);
@@ -138,9 +165,77 @@ impl Worker {
         self.addresses.pod_ipv6 = self.deps.network.pod_network.ipv6_address(address);
     }
 
+    /// Keeps the address in the pod's status from being given to another pod before this one's sandbox is adopted.
+    pub(super) fn reserve_address(&self) {
+        if let Some(address) = self.reported_address() {
+            self.deps.network.pod_network.adopt(self.pod.uid(), address);
+        }
+    }
+
+    /// Undoes [`Self::reserve_address`] if there is no sandbox to adopt.
+    pub(super) fn release_unused_address(&self) {
+        if self.reported_address().is_some() && self.containers.running_sandbox().is_none() {
+            self.deps.network.pod_network.release(self.pod.uid());
+        }
+    }
+
+    fn reported_address(&self) -> Option<Ipv4Addr> {
+        let may_have_address = !self.pod.on_host_network() && !self.state.is_terminal;
+        let address = self.last.pod_ip.as_ref().filter(|_| may_have_address)?;
+        address.parse().ok()
+    }
+
+    /// Connects the running sandbox if there is one, and notes why that is not possible yet.
+    pub(super) async fn connect(&mut self) {
+        if self.containers.running_sandbox().is_none() {
+            // The wait for the network continues as long as a sandbox is to be created.
+            if !self.awaits_network() || self.state.is_terminal {
+                self.connection = Connection::Settled;
+            }
+            return;
+        }
+        let connection = match self.adopt_sandbox().await {
+            Ok(()) => Connection::Settled,
+            Err(error) if self.is_too_early(&error) => Connection::AwaitsNetwork,
+            Err(error) => Connection::Failed(error.to_string()),
+        };
+        if let Connection::Failed(error) = &connection
+            && connection != self.connection
+        {
+            tracing::warn!(%error, pod = %self.full_name(), "failed to connect a pod to the network; retrying");
+        }
+        self.connection = connection;
+    }
+
+    fn is_too_early(&self, error: &Error) -> bool {
+        matches!(error, Error::Network(kontiki_network::Error::NotConfigured))
+            && self.now_ms() - self.created_ms < NETWORK_GRACE_MS
+    }
+
+    pub(super) fn awaits_network(&self) -> bool {
+        self.connection == Connection::AwaitsNetwork
+    }
+
+    /// The time until the next attempt to connect the pod.
+    pub(super) fn until_connection(&self) -> Duration {
+        match self.connection {
+            Connection::Settled => RESYNC_PERIOD,
+            Connection::AwaitsNetwork => NETWORK_POLL,
+            Connection::Failed(_) => RETRY,
+        }
+    }
+
+    /// Whether the running sandbox is connected. One with running containers was connected by the previous agent.
+    pub(super) fn has_network(&self) -> bool {
+        self.containers.running_sandbox().is_some_and(|sandbox| {
+            self.connected.as_ref() == Some(&sandbox.id)
+                || (self.awaits_network() && self.containers.running().next().is_some())
+        })
+    }
+
     /// Connects the running sandbox to the network, unless that is done already. The address of a sandbox from before a restart
     /// of the agent is in its label.
-    pub(super) async fn adopt_sandbox(&mut self) -> Result<(), Error> {
+    async fn adopt_sandbox(&mut self) -> Result<(), Error> {
         let Some(sandbox) = self.containers.running_sandbox() else {
             return Ok(());
         };

@@ -4,12 +4,13 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Container as Spec;
+use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_base::metrics::METRICS;
 use kontiki_runtime::{ContainerSpec, Error as RuntimeError, Image, Namespace, labels};
 
 use super::Worker;
 use super::plan::{KillRequest, RestartBackoff, Waiting};
-use super::pod_containers::ContainerExt as _;
+use super::pod_containers::{ContainerExt as _, LOST_CODE};
 use crate::containers::{recursive_read_only, spec};
 use crate::images::ImageError;
 use crate::pod::PodExt as _;
@@ -30,6 +31,9 @@ impl Worker {
         let runtime = found.labels.get(labels::RUNTIME).cloned();
         let runtime = runtime.unwrap_or_default();
         let sandbox = found.id.clone();
+        if self.awaits_network() {
+            return Ok(());
+        }
         if self.connected.as_ref() != Some(&sandbox) {
             return Err(RuntimeError::Refused("the pod is not connected yet".into()));
         }
@@ -62,6 +66,8 @@ impl Worker {
             }
         };
         container_spec.runtime = runtime;
+        let own_labels = &mut container_spec.labels;
+        own_labels.insert(labels::SANDBOX.to_owned(), sandbox.clone());
         if container_spec.pid == Namespace::Private
             && let Some(id) = self.target_container_id(&spec.name)
         {
@@ -88,7 +94,9 @@ impl Worker {
             reason: error.reason,
             message: error.message,
         };
-        let at_ms = error.retry_ms.unwrap_or(u64::MAX);
+        // The image manager names a time on the wall clock.
+        let delay_ms = error.retry_ms.map(|at| at.saturating_sub(self.unix_ms()));
+        let at_ms = delay_ms.map_or(u64::MAX, |delay_ms| self.now_ms().saturating_add(delay_ms));
         self.state.delay_start(spec, waiting, at_ms);
     }
 
@@ -160,6 +168,7 @@ impl Worker {
         container_spec: &ContainerSpec,
     ) -> Result<(), RuntimeError> {
         let name = Some(spec.name.as_str());
+        self.discard_outdated(spec, container_spec).await?;
         let id = match self.create(container_spec).await {
             Ok(id) => id,
             Err(error @ RuntimeError::Unreachable(_)) => return Err(error),
@@ -170,8 +179,10 @@ impl Worker {
         };
         let text = format!("Created container: {}", spec.name);
         self.record_normal(name, "Created", &text);
-        let last = self.containers.newest(&spec.name);
-        if last.is_some_and(|last| last.exit_code().is_some()) {
+        if !self.record_start(spec, &id).await? {
+            return Ok(());
+        }
+        if self.containers.has_run(&spec.name) {
             METRICS.agent_container_restarts_total.inc();
             let previous = self.state.restarts.get(&spec.name).copied();
             let backoff = RestartBackoff::after_restart(previous, self.now_ms());
@@ -183,6 +194,8 @@ impl Worker {
                 let text = format!("Started container {}", spec.name);
                 self.record_normal(name, "Started", &text);
                 self.state.failed_starts.remove(&spec.name);
+                let now_ms = self.now_ms();
+                self.state.launched_ms.insert(spec.name.clone(), now_ms);
                 self.inspect(&id).await?;
                 self.run_post_start_hook(spec, &id).await;
                 Ok(())
@@ -190,6 +203,44 @@ impl Worker {
             Err(error @ RuntimeError::Unreachable(_)) => Err(error),
             Err(error) => self.handle_start_error(spec, &id, &error).await,
         }
+    }
+
+    /// Removes an attempt that was created and never started, if it cannot be reused: its sandbox is gone, or it was renamed.
+    async fn discard_outdated(
+        &mut self,
+        spec: &Spec,
+        wanted: &ContainerSpec,
+    ) -> Result<(), RuntimeError> {
+        let sandbox = wanted.labels.get(labels::SANDBOX).map(String::as_str);
+        let outdated = self.containers.newest(&spec.name).filter(|found| {
+            self.is_created(&found.id)
+                && (found.name != wanted.name || found.sandbox_id() != sandbox)
+        });
+        match outdated.map(|found| found.id.clone()) {
+            Some(id) => self.discard(&id).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Writes a created container into the checkpoint, so that it counts as having run whatever happens next. Returns whether
+    /// it may be started.
+    async fn record_start(&mut self, spec: &Spec, id: &str) -> Result<bool, RuntimeError> {
+        self.inspect(id).await?;
+        if !self.is_created(id) {
+            // The previous agent has started it, or somebody has removed it.
+            return Ok(false);
+        }
+        let is_ephemeral = self.pod.container(&spec.name).is_none();
+        if !is_ephemeral && should_restart(spec, self.pod.restart_policy(), LOST_CODE) {
+            self.save().await;
+        } else if let Err(error) = self.try_save().await {
+            let text =
+                format!("failed to record the start of a container that runs only once: {error}");
+            self.discard(id).await?;
+            self.failed_start(spec, "CreateContainerError", &text);
+            return Ok(false);
+        }
+        Ok(true)
     }
 
     /// Handles a container that was created, but cannot run. The engine usually keeps it as exited, which causes restart and
@@ -202,10 +253,9 @@ impl Worker {
     ) -> Result<(), RuntimeError> {
         let text = format!("failed to start container \"{}\": {error}", spec.name);
         self.inspect(id).await?;
-        let ended = self.containers.newest(&spec.name);
-        if ended.is_some_and(|ended| ended.exit_code().is_none()) {
-            self.deps.runtime.remove(id).await?;
-            self.inspect(id).await?;
+        let is_lost = self.containers.get(id).is_some_and(|found| found.is_lost());
+        if is_lost || self.is_created(id) {
+            self.discard(id).await?;
         }
         self.failed_start(spec, "RunContainerError", &text);
         Ok(())

@@ -6,16 +6,23 @@ use k8s_openapi::api::core::v1::{
     Container as Spec, ContainerState, ContainerStateRunning, ContainerStateTerminated,
     ContainerStateWaiting, ContainerStatus, HostIP, Pod, PodCondition, PodIP, PodStatus,
 };
+use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::time::time;
 use kontiki_runtime::{Container, ContainerState as RuntimeState, labels};
 
+use super::history::container_statuses;
 use super::mailbox::EVICTED;
 use super::plan::{Waiting, WorkerState, desired_resources, is_finished, is_started};
-use super::pod_containers::{ContainerExt as _, PodContainers, initialized};
+use super::pod_containers::{
+    ContainerExt as _, LOST_CODE, LOST_MESSAGE, PodContainers, initialized,
+};
 use crate::containers::downward_api::PodAddresses;
 use crate::containers::recursive_read_only::mount_statuses;
 use crate::pod::{PodExt as _, is_sidecar, qos_class};
+
+/// The reason of a container whose result is unknown.
+const STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
 
 pub struct StatusInputs<'a> {
     pub pod: &'a Pod,
@@ -104,6 +111,11 @@ pub fn is_evicted(status: &PodStatus) -> bool {
     status.reason.as_deref() == Some(EVICTED)
 }
 
+/// Whether a status can no longer change. The control plane may fail a pod whose containers have yet to be stopped.
+pub fn is_final(status: &PodStatus) -> bool {
+    status.phase().is_terminal() && !container_statuses(status).any(is_running)
+}
+
 /// Whether the API has the latest status that was reported.
 pub fn is_up_to_date(current: Option<&PodStatus>, reported: &PodStatus) -> bool {
     let Some(current) = current else {
@@ -125,11 +137,10 @@ fn mark_terminated(container: &mut ContainerStatus) {
     if let Some(state) = &mut container.state
         && state.waiting.take().is_some()
     {
-        let message = "The container could not be located when the pod was terminated";
         state.terminated = Some(ContainerStateTerminated {
-            exit_code: 137,
-            reason: Some("ContainerStatusUnknown".to_owned()),
-            message: Some(message.to_owned()),
+            exit_code: LOST_CODE,
+            reason: Some(STATUS_UNKNOWN.to_owned()),
+            message: Some(LOST_MESSAGE.to_owned()),
             ..ContainerStateTerminated::default()
         });
     }
@@ -165,6 +176,12 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         &inputs.last.container_statuses
     };
     let before = statuses.iter().flatten().find(|it| it.name == spec.name);
+    if state.terminated.is_none()
+        && let Some(before) = before.filter(|before| has_final_result(inputs.pod, spec, before))
+    {
+        // An init container runs again in a new sandbox, but the API rejects a status that takes its result back.
+        return before.clone();
+    }
     let last_state = match last {
         Some(found) => Some(state_of(inputs, found)),
         None => before.and_then(|before| before.last_state.clone()),
@@ -182,7 +199,7 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
         resources: reported.or(allocated),
         name: spec.name.clone(),
         image: spec.image.clone().unwrap_or_default(),
-        image_id: newest.map(image_id).unwrap_or_default(),
+        image_id: newest.map_or_else(String::new, |found| found.reported_image_id().to_owned()),
         container_id: newest.map(|found| format!("docker://{}", found.id)),
         ready,
         started: Some(running.is_some_and(|found| is_started(spec, found, inputs.state))),
@@ -197,10 +214,10 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     }
 }
 
-/// The image's registry digest if it was pulled, and otherwise its local id.
-fn image_id(found: &Container) -> String {
-    let digest = found.labels.get(labels::DIGEST);
-    digest.unwrap_or(&found.image_id).clone()
+/// Whether a status shows an exit after which the container's restart policy does not restart it.
+fn has_final_result(pod: &Pod, spec: &Spec, status: &ContainerStatus) -> bool {
+    let ended = status.state.as_ref().and_then(|it| it.terminated.as_ref());
+    ended.is_some_and(|ended| !should_restart(spec, pod.restart_policy(), ended.exit_code))
 }
 
 fn wait(reason: &str, message: Option<&str>) -> ContainerState {
@@ -230,6 +247,7 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
             error,
         } => {
             let reason = match (oom, code) {
+                _ if found.is_lost() => STATUS_UNKNOWN,
                 (true, _) => "OOMKilled",
                 (false, 0) => "Completed",
                 _ if *started_ms == 0 && !error.is_empty() => "ContainerCannotRun",

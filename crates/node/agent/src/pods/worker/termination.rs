@@ -13,9 +13,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::Worker;
 use super::plan::is_finished;
 use super::pod_containers::ContainerExt as _;
+use super::{Worker, checkpoint};
 use crate::pod::PodExt as _;
 use crate::pods::worker::WorkerDeps;
 use crate::probes::{ProbeKind, check};
@@ -134,16 +134,36 @@ impl Worker {
         }
         self.remove_all().await?;
         self.report(true);
+        // While the pod is assigned, this status may be lost, and the next agent needs the exit codes.
+        if self.removed {
+            checkpoint::remove(&self.deps.node, self.pod.uid());
+        }
         Ok(None)
+    }
+
+    /// Reports the status of the pod, and saves its record.
+    pub(super) async fn report_state(&mut self) -> Result<(), RuntimeError> {
+        // A failure must not be reported and then forgotten, and a result must not wait for drivers. All else is reported
+        // first, so that it does not wait for the disk.
+        if self.state.failed.is_some() || !self.is_busy() {
+            self.save().await;
+        }
+        let reported = self.release_and_report().await;
+        self.save().await;
+        reported
+    }
+
+    /// Whether a container runs or is still to run.
+    fn is_busy(&self) -> bool {
+        let is_over =
+            || self.is_terminating() || is_finished(&self.pod, &self.containers, &self.state);
+        self.containers.running().next().is_some() || !is_over()
     }
 
     /// Reports the status of the pod. A terminal phase is only reported after its devices are unprepared, because other pods may
     /// get them then. Unmounting its volumes may take longer, which the node's status shows.
-    pub(super) async fn report_state(&mut self) -> Result<(), RuntimeError> {
-        let is_over =
-            || self.is_terminating() || is_finished(&self.pod, &self.containers, &self.state);
-        if !self.deps.node.writes_files || self.containers.running().next().is_some() || !is_over()
-        {
+    async fn release_and_report(&mut self) -> Result<(), RuntimeError> {
+        if !self.deps.node.writes_files || self.is_busy() {
             self.report(false);
             return Ok(());
         }

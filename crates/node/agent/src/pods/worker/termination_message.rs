@@ -3,11 +3,13 @@
 use std::io::Read as _;
 use std::path::Path;
 
+use k8s_openapi::api::core::v1::Pod;
 use kontiki_runtime::{Container, LogOptions};
 
 use super::Worker;
 use super::pod_containers::ContainerExt as _;
 use crate::containers::spec;
+use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
 const MESSAGE_BYTES: usize = 4096;
@@ -57,6 +59,14 @@ impl Worker {
         }
         String::from_utf8_lossy(&buffer).into_owned()
     }
+}
+
+/// The message in a container's file, for when the pod's spec is not known.
+pub(super) fn written_message(node: &NodeInfo, pod_uid: &str, found: &Container) -> String {
+    let mut pod = Pod::default();
+    pod.metadata.uid = Some(pod_uid.to_owned());
+    let file = spec::message_file(node, &pod, found.container(), found.attempt());
+    String::from_utf8_lossy(&first_bytes(&file, MESSAGE_BYTES).unwrap_or_default()).into_owned()
 }
 
 /// Reads the beginning of a file. A container may write termination messages of any size.

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -17,29 +18,38 @@ use super::*;
 use crate::components::Components;
 use crate::testing::{self, EPOCH_MS, TempDir};
 
+mod clock;
 mod images;
+mod meddling;
 mod preemption;
 mod reclaiming;
 mod resizes;
+mod restarts;
 mod starts;
 mod termination;
 mod volumes;
 
 /// The executor's time as a wall clock, so that pausing it pauses everything.
-struct ExecutorClock(tokio::time::Instant);
+struct ExecutorClock {
+    start: tokio::time::Instant,
+    /// How far the wall clock has been set forward.
+    offset_ms: AtomicI64,
+}
 
 impl Clock for ExecutorClock {
     fn unix_ms(&self) -> u64 {
-        EPOCH_MS + self.0.elapsed().as_millis() as u64
+        let unix_ms = EPOCH_MS + self.start.elapsed().as_millis() as u64;
+        unix_ms.saturating_add_signed(self.offset_ms.load(Ordering::Relaxed))
     }
 
     fn monotonic(&self) -> Duration {
-        self.0.elapsed()
+        self.start.elapsed()
     }
 }
 
 struct Rig {
     agent: Components,
+    wall_clock: Arc<ExecutorClock>,
     fake: Fake,
     mailbox: Arc<Mailbox>,
     worker: tokio::task::JoinHandle<()>,
@@ -67,7 +77,11 @@ impl Rig {
 
     /// Pods write files only if there is a `data_dir`.
     async fn over(pod: Value, data_dir: Option<PathBuf>) -> Self {
-        let clock: SharedClock = Arc::new(ExecutorClock(tokio::time::Instant::now()));
+        let wall_clock = Arc::new(ExecutorClock {
+            start: tokio::time::Instant::now(),
+            offset_ms: AtomicI64::new(0),
+        });
+        let clock: SharedClock = wall_clock.clone();
         let fake = Fake::new(Arc::clone(&clock), exit_if_once);
         let network = Hollow::default();
         network
@@ -88,6 +102,7 @@ impl Rig {
         let worker = start_worker(&agent, &mailbox, &pod);
         Self {
             agent,
+            wall_clock,
             fake,
             mailbox,
             worker,
@@ -167,6 +182,27 @@ impl Rig {
         self.update_pod();
     }
 
+    /// The `terminated` state of a container, as JSON.
+    fn ended(&self, idx: usize) -> Value {
+        json!(self.container_status(idx).state)["terminated"].take()
+    }
+
+    /// Stops the agent. The API has its last status only if that `was_delivered`.
+    fn stop_agent(&mut self, was_delivered: bool) {
+        self.worker.abort();
+        if was_delivered {
+            self.pod["status"] = json!(self.status());
+        } else {
+            self.last = None;
+        }
+    }
+
+    async fn start_agent(&mut self) {
+        self.mailbox = Arc::new(Mailbox::default());
+        self.worker = start_worker(&self.agent, &self.mailbox, &self.pod);
+        self.advance(3 * SECOND).await;
+    }
+
     fn count(&self, call: &str) -> usize {
         let calls = self.fake.calls();
         calls.iter().filter(|made| made.starts_with(call)).count()
@@ -188,6 +224,19 @@ fn pod(spec: Value) -> Value {
         "metadata": { "name": "web", "namespace": "default", "uid": "u1" },
         "spec": spec,
     })
+}
+
+/// A pod with this restart policy and plain containers of these names. Init containers exit with 0 at once.
+fn pod_of(policy: &str, inits: &[&str], containers: &[&str]) -> Value {
+    let specs = |names: &[&str], args: Value| -> Vec<Value> {
+        let spec = |name| json!({"name": name, "image": "img:1", "args": args});
+        names.iter().map(spec).collect()
+    };
+    pod(json!({
+        "restartPolicy": policy,
+        "initContainers": specs(inits, json!(["--once"])),
+        "containers": specs(containers, json!([])),
+    }))
 }
 
 fn one_container(extra: Value) -> Value {
@@ -318,7 +367,7 @@ async fn restarted_agent_keeps_pod_ips_until_the_network_is_configured() {
     rig.mailbox = Arc::new(Mailbox::default());
     rig.worker = start_worker(&rig.agent, &rig.mailbox, &assigned);
     rig.advance(SECOND).await;
-    assert_eq!(rig.condition("PodReadyToStartContainers"), "False");
+    assert_eq!(rig.condition("PodReadyToStartContainers"), "True");
     let reported = rig.status().pod_ips.unwrap();
     let reported: Vec<&str> = reported.iter().map(|it| it.ip.as_str()).collect();
     assert_eq!(reported, ["10.244.1.2", "fd00::2"]);

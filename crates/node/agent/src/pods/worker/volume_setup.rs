@@ -33,8 +33,10 @@ enum Error {
 #[derive(Debug, Default)]
 pub(super) struct Volumes {
     is_ready: bool,
-    /// When to refresh them, in Unix milliseconds.
+    /// When to refresh them, on the monotonic clock.
     due_ms: Option<u64>,
+    /// When to renew a token, in Unix milliseconds, because tokens expire by the wall clock.
+    renewal_ms: Option<u64>,
 }
 
 impl Volumes {
@@ -124,7 +126,7 @@ impl Worker {
             self.volumes.changed();
         }
         let tokens = &self.deps.volumes.tokens;
-        if tokens.has_token_from_future(&self.pod, self.now_ms()) {
+        if tokens.has_token_from_future(&self.pod, self.unix_ms()) {
             self.volumes.changed();
         }
         if self.until_volumes().is_zero()
@@ -135,17 +137,20 @@ impl Worker {
     }
 
     pub(super) fn until_volumes(&self) -> Duration {
-        let due_ms = self.volumes.due_ms.filter(|_| self.volumes.is_ready);
-        match due_ms {
-            Some(due_ms) if !self.state.is_terminal => {
-                Duration::from_millis(due_ms.saturating_sub(self.now_ms()))
-            }
-            _ => RESYNC_PERIOD,
+        if !self.volumes.is_ready || self.state.is_terminal {
+            return RESYNC_PERIOD;
         }
+        let until = |at_ms: Option<u64>, now_ms: u64| {
+            at_ms.map_or(RESYNC_PERIOD, |at_ms| {
+                Duration::from_millis(at_ms.saturating_sub(now_ms))
+            })
+        };
+        until(self.volumes.due_ms, self.now_ms())
+            .min(until(self.volumes.renewal_ms, self.unix_ms()))
     }
 
     async fn write_volumes(&mut self) -> Result<(), Error> {
-        self.volumes.due_ms = None;
+        (self.volumes.due_ms, self.volumes.renewal_ms) = (None, None);
         if !self.deps.node.writes_files {
             return Ok(());
         }
@@ -166,9 +171,10 @@ impl Worker {
         let written = fetched.and_then(|changes| Ok(written.map(|()| changes)?));
         let now_ms = self.now_ms();
         let renewal = self.deps.volumes.tokens.renew_at_ms(&self.pod);
+        self.volumes.renewal_ms = renewal.filter(|_| written.is_ok());
         self.volumes.due_ms = match &written {
-            Ok(true) => Some(renewal.unwrap_or(u64::MAX).min(now_ms + REPUBLISH_MS)),
-            Ok(false) => renewal,
+            Ok(true) => Some(now_ms + REPUBLISH_MS),
+            Ok(false) => None,
             Err(_) => Some(now_ms + RETRY_MS),
         };
         written.map(drop)

@@ -18,6 +18,7 @@ fn instance(name: &str, attempt: u32, created_ms: u64, state: ContainerState) ->
     let labels = [
         (labels::CONTAINER, name),
         (labels::ATTEMPT, &attempt.to_string()),
+        (labels::SANDBOX, "POD-0"),
     ]
     .map(|(key, value)| (key.to_owned(), value.to_owned()));
     Container {
@@ -88,6 +89,7 @@ fn first_restart_is_immediate_then_back_off_doubles() {
     assert_eq!(steps(&pod, at(0, 1000), &state, 1000), [start("a", 1)]);
     let backoff = RestartBackoff::after_restart(None, 1000);
     state.restarts.insert("a".into(), backoff);
+    state.exited_ms.insert("a".into(), 2000);
     let waiting = plan(&pod, &PodContainers(at(1, 2000)), &state, 2000);
     assert_eq!((waiting.steps.len(), waiting.wake_ms), (0, Some(12_000)));
     let message = &waiting.waiting["a"].message;

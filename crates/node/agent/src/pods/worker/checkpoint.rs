@@ -1,0 +1,315 @@
+//! The checkpoint of a pod: a file that says which containers were started, how they ended, and whether the pod has failed.
+//!
+//! The engine forgets containers that somebody removes, and a status may never reach the API. The file is
+//! `checkpoints/UID.json`. It lies outside the pod's directory, because it has to outlast an eviction and `kontiki down`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
+
+use kontiki_runtime::{Container, ContainerResources, ContainerState, labels};
+use serde::{Deserialize, Serialize};
+
+use super::pod_containers::{ContainerExt as _, PodContainers};
+use crate::files::{self, PathError, with_path};
+use crate::node::NodeInfo;
+
+const VERSION: u32 = 1;
+const DIR: &str = "checkpoints";
+const EXTENSION: &str = "json";
+/// The extension of a file that is still being written.
+const PARTIAL_EXTENSION: &str = "new";
+
+/// Changes whenever the machine starts.
+static BOOT_ID: LazyLock<String> = LazyLock::new(|| {
+    let id = fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    id.unwrap_or_default().trim().to_owned()
+});
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Checkpoint {
+    version: u32,
+    boot_id: String,
+    /// The pod's `status.startTime` in Unix milliseconds.
+    pub start_ms: Option<u64>,
+    pub failure: Option<Failure>,
+    attempts: Vec<Attempt>,
+}
+
+/// The node's decision that a pod has failed, whatever its containers do.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Failure {
+    pub reason: String,
+    pub message: String,
+    pub is_rejection: bool,
+    /// The grace period of an eviction, a preemption or a shutdown.
+    pub eviction_grace_s: Option<u64>,
+}
+
+/// One attempt of a container, with all that its status needs.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Attempt {
+    pub id: String,
+    pub container: String,
+    pub attempt: u32,
+    pub sandbox: Option<String>,
+    pub image_id: String,
+    pub recursive_read_only: bool,
+    pub created_ms: u64,
+    pub pid: u32,
+    #[serde(with = "State")]
+    pub state: ContainerState,
+    pub termination_message: Option<String>,
+}
+
+/// The stored form of [`ContainerState`].
+#[derive(Serialize, Deserialize)]
+#[serde(remote = "ContainerState", rename_all = "lowercase")]
+enum State {
+    Created,
+    Running {
+        started_ms: u64,
+    },
+    Exited {
+        code: i32,
+        oom: bool,
+        started_ms: u64,
+        finished_ms: u64,
+        error: String,
+    },
+}
+
+/// Whether a write has to survive a loss of power. Every write survives the agent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    Synced,
+    Buffered,
+}
+
+impl Attempt {
+    /// The container as far as it is recorded. The engine's description replaces it if the container still exists.
+    pub(super) fn to_container(&self) -> Container {
+        let is_recursive = self.recursive_read_only.then(|| "true".to_owned());
+        let known = [
+            (labels::CONTAINER, Some(self.container.clone())),
+            (labels::ATTEMPT, Some(self.attempt.to_string())),
+            (labels::SANDBOX, self.sandbox.clone()),
+            (labels::RECURSIVE_READ_ONLY, is_recursive),
+        ];
+        let known = known.into_iter();
+        Container {
+            id: self.id.clone(),
+            name: String::new(),
+            labels: known
+                .filter_map(|(key, value)| Some((key.to_owned(), value?)))
+                .collect(),
+            state: self.state.clone(),
+            pid: self.pid,
+            image: String::new(),
+            image_id: self.image_id.clone(),
+            stop_signal: String::new(),
+            created_ms: self.created_ms,
+            resources: ContainerResources::default(),
+            log_path: String::new(),
+        }
+    }
+}
+
+impl Checkpoint {
+    /// `termination_messages` are by container id.
+    pub fn new(
+        containers: &PodContainers,
+        termination_messages: &BTreeMap<String, String>,
+        start_ms: Option<u64>,
+        failure: Option<Failure>,
+    ) -> Self {
+        let attempts = containers.0.iter().map(|found| Attempt {
+            id: found.id.clone(),
+            container: found.container().to_owned(),
+            attempt: found.attempt(),
+            sandbox: found.sandbox_id().map(str::to_owned),
+            image_id: found.reported_image_id().to_owned(),
+            recursive_read_only: found.labels.contains_key(labels::RECURSIVE_READ_ONLY),
+            created_ms: found.created_ms,
+            pid: found.pid,
+            state: found.state.clone(),
+            termination_message: termination_messages.get(&found.id).cloned(),
+        });
+        Self {
+            version: VERSION,
+            boot_id: BOOT_ID.clone(),
+            start_ms,
+            failure,
+            attempts: attempts.collect(),
+        }
+    }
+
+    pub fn containers(&self) -> PodContainers {
+        PodContainers(self.attempts.iter().map(Attempt::to_container).collect())
+    }
+
+    /// By container id.
+    pub fn termination_messages(&self) -> BTreeMap<String, String> {
+        let attempts = self.attempts.iter();
+        attempts
+            .filter_map(|it| Some((it.id.clone(), it.termination_message.clone()?)))
+            .collect()
+    }
+
+    /// The ids of containers that were about to start when the machine went down. They may have run even if the engine lists
+    /// them as created, because it notes a start only afterwards.
+    pub fn interrupted_starts(&self) -> impl Iterator<Item = &str> {
+        let has_rebooted = self.boot_id != *BOOT_ID;
+        let attempts = self.attempts.iter();
+        attempts
+            .filter(move |it| has_rebooted && it.state == ContainerState::Created)
+            .map(|it| it.id.as_str())
+    }
+
+    /// Whether the pod has neither failed nor got further than its sandbox.
+    pub fn is_empty(&self) -> bool {
+        let mut attempts = self.attempts.iter();
+        self.failure.is_none() && attempts.all(|it| it.container == labels::PAUSE)
+    }
+
+    /// Reads the checkpoint of a pod. Without one, as after an upgrade, the pod's status in the API is the only record.
+    pub fn load(node: &NodeInfo, pod_uid: &str) -> Option<Self> {
+        let path = path(node, pod_uid)?;
+        // A loss of power can leave a buffered write empty.
+        fs::metadata(&path).ok().filter(|file| file.len() > 0)?;
+        let found: Self = files::read_json(&path).ok()?;
+        if found.version != VERSION {
+            let (path, version) = (path.display(), found.version);
+            tracing::warn!(%path, version, "ignoring a pod's checkpoint that a newer agent has written");
+            return None;
+        }
+        Some(found)
+    }
+
+    /// Replaces the checkpoint of a pod atomically.
+    pub async fn save(
+        &self,
+        node: &NodeInfo,
+        pod_uid: &str,
+        durability: Durability,
+    ) -> Result<(), PathError> {
+        let Some(path) = path(node, pod_uid) else {
+            return Ok(());
+        };
+        let json = serde_json::to_vec(self).expect("strings and numbers can be serialized");
+        let target = path.clone();
+        let written = tokio::task::spawn_blocking(move || write(&target, &json, durability)).await;
+        let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
+        written.map_err(with_path(&path))
+    }
+}
+
+/// `None` on a hollow node.
+fn path(node: &NodeInfo, pod_uid: &str) -> Option<PathBuf> {
+    let path = || node.data_dir.join(format!("{DIR}/{pod_uid}.{EXTENSION}"));
+    node.writes_files.then(path)
+}
+
+fn write(path: &Path, json: &[u8], durability: Durability) -> io::Result<()> {
+    let parent = |path: &Path| path.parent().unwrap_or(path).to_owned();
+    let dir = parent(path);
+    if !dir.exists() {
+        fs::create_dir_all(&dir)?;
+        fs::File::open(parent(&dir))?.sync_all()?;
+    }
+    let partial = path.with_extension(PARTIAL_EXTENSION);
+    let mut options = fs::OpenOptions::new();
+    // Termination messages may quote a container's log.
+    options.write(true).create(true).truncate(true).mode(0o600);
+    let mut file = options.open(&partial)?;
+    file.write_all(json)?;
+    if durability == Durability::Buffered {
+        return fs::rename(&partial, path);
+    }
+    file.sync_all()?;
+    fs::rename(&partial, path)?;
+    fs::File::open(dir)?.sync_all()
+}
+
+pub fn exists(node: &NodeInfo, pod_uid: &str) -> bool {
+    path(node, pod_uid).is_some_and(|path| path.exists())
+}
+
+/// The uids of the pods that have a checkpoint, or the beginning of one.
+pub fn pods(node: &NodeInfo) -> Vec<String> {
+    if !node.writes_files {
+        return Vec::new();
+    }
+    files::list(&node.data_dir.join(DIR))
+        .filter_map(|path| Some(path.file_stem()?.to_str()?.to_owned()))
+        .collect()
+}
+
+/// Removes the checkpoint of a pod that is no longer assigned.
+pub fn remove(node: &NodeInfo, pod_uid: &str) {
+    let Some(path) = path(node, pod_uid) else {
+        return;
+    };
+    for path in [path.with_extension(PARTIAL_EXTENSION), path] {
+        if let Err(error) = fs::remove_file(&path)
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, path = %path.display(), "failed to remove a pod's checkpoint");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::clock::ManualClock;
+
+    use super::*;
+    use crate::testing::{self, TempDir};
+
+    /// Agents of all later versions must read this.
+    const VERSION_1: &str = concat!(
+        r#"{"version":1,"boot_id":"b1","start_ms":1000,"failure":{"reason":"Evicted","message":"low","#,
+        r#""is_rejection":false,"eviction_grace_s":1},"attempts":["#,
+        r#"{"id":"p","container":"POD","attempt":0,"sandbox":null,"image_id":"i1","recursive_read_only":false,"#,
+        r#""created_ms":1001,"pid":7,"state":{"running":{"started_ms":1002}},"termination_message":null},"#,
+        r#"{"id":"a","container":"main","attempt":2,"sandbox":"p","image_id":"i2","recursive_read_only":true,"#,
+        r#""created_ms":1003,"pid":0,"state":{"exited":{"code":3,"oom":false,"started_ms":1004,"#,
+        r#""finished_ms":1005,"error":""}},"termination_message":"bye"},"#,
+        r#"{"id":"b","container":"main","attempt":3,"sandbox":"p","image_id":"i2","recursive_read_only":false,"#,
+        r#""created_ms":1006,"pid":0,"state":"created","termination_message":null}]}"#,
+    );
+
+    fn node_with(text: &str) -> (NodeInfo, TempDir) {
+        let dir = TempDir::new();
+        fs::create_dir(dir.join("checkpoints")).unwrap();
+        fs::write(dir.join("checkpoints/u1.json"), text).unwrap();
+        let node = testing::node_info(ManualClock::new(0), Some(dir.clone()));
+        (node, dir)
+    }
+
+    #[tokio::test]
+    async fn checkpoint_keeps_its_format() {
+        let (node, dir) = node_with(VERSION_1);
+        let read = Checkpoint::load(&node, "u1").unwrap();
+        assert_eq!(read.interrupted_starts().collect::<Vec<_>>(), ["b"]);
+        let (containers, messages) = (read.containers(), read.termination_messages());
+        let mut again = Checkpoint::new(&containers, &messages, read.start_ms, read.failure);
+        assert_eq!(again.interrupted_starts().count(), 0, "the same boot");
+        again.boot_id = "b1".into();
+        again.save(&node, "u2", Durability::Synced).await.unwrap();
+        let written = fs::read_to_string(dir.join("checkpoints/u2.json"));
+        assert_eq!(written.unwrap(), VERSION_1);
+    }
+
+    #[test]
+    fn damaged_or_newer_checkpoint_is_ignored() {
+        let newer = VERSION_1.replace(r#""version":1"#, r#""version":2"#);
+        for text in ["", &VERSION_1[..100], &newer] {
+            let (node, _dir) = node_with(text);
+            assert_eq!(Checkpoint::load(&node, "u1"), None, "{text}");
+        }
+    }
+}

@@ -1,0 +1,243 @@
+//! Keeps the worker's record of its pod: restores it, checks it against the engine, and saves it as a checkpoint.
+
+use std::collections::BTreeSet;
+
+use kontiki_apimachinery::time;
+use kontiki_runtime::{Container, ContainerState, Error as RuntimeError};
+
+use super::checkpoint::{Checkpoint, Durability, Failure};
+use super::history::Observation;
+use super::pod_containers::ContainerExt as _;
+use super::{DEADLINE_EXCEEDED, Worker};
+use crate::files::PathError;
+use crate::pod::{PodExt as _, is_static};
+
+/// How the record relates to the engine and to the disk.
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    /// The ids of the recorded containers that the engine is known to have.
+    existing: BTreeSet<String>,
+    /// Whether the engine's containers have been listed since the worker started.
+    is_listed: bool,
+    saved: Option<Checkpoint>,
+    /// Whether the last write has failed, which is logged only once.
+    is_failing: bool,
+}
+
+impl Worker {
+    /// Restores the record from the checkpoint and from the pod's status, either of which may be ahead of the other.
+    pub(super) fn restore(&mut self) {
+        if let Some(saved) = Checkpoint::load(&self.deps.node, self.pod.uid()) {
+            self.containers = saved.containers();
+            self.termination_messages = saved.termination_messages();
+            if self.last.start_time.is_none() {
+                self.last.start_time = saved.start_ms.map(time::time);
+            }
+            if let Some(failure) = saved.failure.clone() {
+                self.state.failed = Some((failure.reason, failure.message));
+                self.state.is_rejected |= failure.is_rejection;
+                self.state.eviction_grace_s = failure.eviction_grace_s;
+            }
+            self.record.saved = Some(saved);
+        }
+        self.containers.merge_status(&self.last);
+    }
+
+    /// Compares the record with all containers that the engine has for the pod.
+    pub(super) async fn relist(&mut self) -> Result<(), RuntimeError> {
+        let selector = self.deps.node.pod_label_selector(self.pod.uid());
+        let mut listed = self.deps.runtime.list(selector).await?;
+        let recorded = self.containers.0.iter().map(|it| it.id.clone());
+        let missing: Vec<String> = recorded
+            .filter(|id| listed.iter().all(|summary| summary.id != *id))
+            .collect();
+        missing.iter().for_each(|id| self.vanished(id));
+        // Recorded containers go first, so that no copy takes the place of one.
+        listed.sort_by_key(|summary| self.containers.get(&summary.id).is_none());
+        for summary in listed {
+            // An exited container only changes if somebody starts it.
+            let is_settled = !summary.running
+                && self.record.existing.contains(&summary.id)
+                && self.has_exited(&summary.id);
+            if !is_settled {
+                self.inspect(&summary.id).await?;
+            }
+        }
+        for id in self.containers.superseded() {
+            self.kill_stray(&id).await?;
+            self.lose(&id);
+        }
+        if !std::mem::replace(&mut self.record.is_listed, true) {
+            self.lose_interrupted_starts();
+            self.release_unused_address();
+        }
+        Ok(())
+    }
+
+    fn lose_interrupted_starts(&mut self) {
+        let saved = self.record.saved.iter();
+        let interrupted: Vec<String> = saved
+            .flat_map(Checkpoint::interrupted_starts)
+            .filter(|id| self.is_created(id))
+            .map(str::to_owned)
+            .collect();
+        interrupted.iter().for_each(|id| self.lose(id));
+    }
+
+    /// Compares the record with one container of the engine.
+    pub(super) async fn inspect(&mut self, id: &str) -> Result<(), RuntimeError> {
+        let found = match self.deps.runtime.inspect(id).await {
+            Ok(found) => found,
+            Err(RuntimeError::NotFound(_)) => {
+                self.vanished(id);
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        };
+        let (had_exited, unix_ms) = (self.has_exited(id), self.unix_ms());
+        let existing = &self.record.existing;
+        let observation = self.containers.observe(found, existing, unix_ms);
+        let Some(found) = self.containers.get(id).cloned() else {
+            return Ok(());
+        };
+        self.record.existing.insert(found.id.clone());
+        self.deps.log_links.add(&found);
+        if !found.state.is_running() {
+            self.forget(id);
+        }
+        if found.exit_code().is_some() {
+            if !had_exited {
+                self.note_exit(&found);
+            }
+            if !found.is_lost() && !self.termination_messages.contains_key(id) {
+                let message = self.read_termination_message(&found).await;
+                self.termination_messages.insert(id.to_owned(), message);
+            }
+        }
+        if observation == Observation::Stray {
+            self.kill_stray(id).await?;
+        }
+        Ok(())
+    }
+
+    fn has_exited(&self, id: &str) -> bool {
+        let found = self.containers.get(id);
+        found.is_some_and(|found| found.exit_code().is_some())
+    }
+
+    pub(super) fn is_created(&self, id: &str) -> bool {
+        let found = self.containers.get(id);
+        found.is_some_and(|found| found.state == ContainerState::Created)
+    }
+
+    /// Notes when a container has exited, for its back-off.
+    fn note_exit(&mut self, container: &Container) {
+        let (name, now_ms) = (container.container().to_owned(), self.now_ms());
+        self.state.exited_ms.insert(name, now_ms);
+    }
+
+    /// Handles a container that the engine no longer has.
+    fn vanished(&mut self, id: &str) {
+        if self.record.existing.remove(id)
+            && let Some(found) = self.containers.get(id)
+        {
+            self.deps.log_links.remove(id, &found.labels);
+        }
+        self.lose(id);
+    }
+
+    /// Ends an attempt with an unknown result, unless it has a result.
+    fn lose(&mut self, id: &str) {
+        self.forget(id);
+        let unfinished = self.containers.get(id).filter(|_| !self.has_exited(id));
+        if let Some(found) = unfinished.cloned() {
+            self.note_exit(&found);
+            self.containers.lose(id, self.unix_ms());
+        }
+    }
+
+    /// Kills a container that runs although its attempt is over. It gets no grace period, because its successor may be running,
+    /// or it may be one that must run only once.
+    async fn kill_stray(&self, id: &str) -> Result<(), RuntimeError> {
+        let found = self.containers.get(id).filter(|found| !found.is_pause());
+        let name = found.map(|found| found.container());
+        let subject = name.map_or("the sandbox".to_owned(), |name| format!("container {name}"));
+        let message = format!("Stopping {subject}: it had ended, and was started outside Kontiki");
+        self.record_warning(name, "Killing", &message);
+        match self.deps.runtime.kill(id, "SIGKILL").await {
+            Err(error @ RuntimeError::Unreachable(_)) => return Err(error),
+            Err(error) => {
+                tracing::warn!(%error, container = id, "failed to kill a container that was started outside Kontiki; retrying");
+            }
+            Ok(()) => {}
+        }
+        Ok(())
+    }
+
+    /// Removes a container from the engine and from the record: one that never ran, or whose result is no longer reported.
+    pub(super) async fn discard(&mut self, id: &str) -> Result<(), RuntimeError> {
+        self.deps.runtime.remove(id).await?;
+        for removed in self.containers.0.extract_if(.., |found| found.id == id) {
+            self.deps.log_links.remove(id, &removed.labels);
+        }
+        self.record.existing.remove(id);
+        self.termination_messages.remove(id);
+        Ok(())
+    }
+
+    /// Saves the record if it has changed. A failure stops nothing, or a full disk would prevent the eviction that frees it.
+    pub(super) async fn save(&mut self) {
+        let saved = self.try_save().await;
+        let was_failing = std::mem::replace(&mut self.record.is_failing, saved.is_err());
+        if let Err(error) = saved
+            && !was_failing
+        {
+            tracing::warn!(%error, pod = %self.full_name(), "failed to write a pod's checkpoint; retrying");
+        }
+    }
+
+    pub(super) async fn try_save(&mut self) -> Result<(), PathError> {
+        if !self.deps.node.writes_files || self.removed || self.state.keeps_status {
+            return Ok(());
+        }
+        let start_ms = self.last.start_time.as_ref().map(time::unix_ms);
+        let (containers, messages) = (&self.containers, &self.termination_messages);
+        let current = Checkpoint::new(containers, messages, start_ms, self.lasting_failure());
+        let is_saved = match &self.record.saved {
+            Some(saved) => *saved == current,
+            None => current.is_empty(),
+        };
+        if !is_saved {
+            let (node, uid) = (&self.deps.node, self.pod.uid());
+            current.save(node, uid, self.durability()).await?;
+            self.record.saved = Some(current);
+        }
+        Ok(())
+    }
+
+    /// The pod's failure, if it outlasts the agent. Nothing replaces a static pod that was rejected or ended by a shutdown, so
+    /// the next agent runs it again.
+    fn lasting_failure(&self) -> Option<Failure> {
+        let (reason, message) = self.state.failed.clone()?;
+        (!is_static(&self.pod) || reason == DEADLINE_EXCEEDED).then_some(Failure {
+            reason,
+            message,
+            is_rejection: self.state.is_rejected,
+            eviction_grace_s: self.state.eviction_grace_s,
+        })
+    }
+
+    /// A pod that restarts all of its containers anyway does not wait for the disk.
+    fn durability(&self) -> Durability {
+        let spec = self.pod.spec();
+        let containers = self.pod.init_containers().iter().chain(&spec.containers);
+        let own_policies = containers.filter_map(|it| it.restart_policy.as_deref());
+        let mut policies = own_policies.chain([self.pod.restart_policy()]);
+        let has_ephemeral = spec.ephemeral_containers.iter().flatten().next().is_some();
+        if self.state.failed.is_none() && !has_ephemeral && policies.all(|it| it == "Always") {
+            Durability::Buffered
+        } else {
+            Durability::Synced
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Brings checkpoints up to date before `kontiki down` removes all containers, which may have exited since the agent stopped.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kontiki_runtime::{Container, ContainerState, Error as RuntimeError, labels};
+
+use super::WorkerDeps;
+use super::checkpoint::{Checkpoint, Durability};
+use super::pod_containers::ContainerExt as _;
+use super::termination_message::written_message;
+
+/// Records the containers of all pods as the engine has them now.
+pub async fn record_all(deps: &WorkerDeps) -> Result<(), RuntimeError> {
+    let mut by_pod: BTreeMap<String, Vec<Container>> = BTreeMap::new();
+    for mut summary in deps.runtime.list(deps.node.label_selector()).await? {
+        let found = match deps.runtime.inspect(&summary.id).await {
+            Err(RuntimeError::NotFound(_)) => continue,
+            found => found?,
+        };
+        if let Some(uid) = summary.labels.remove(labels::POD_UID) {
+            by_pod.entry(uid).or_default().push(found);
+        }
+    }
+    for (uid, found) in by_pod {
+        record_pod(deps, &uid, found).await;
+    }
+    Ok(())
+}
+
+async fn record_pod(deps: &WorkerDeps, uid: &str, found: Vec<Container>) {
+    let node = &deps.node;
+    let saved = Checkpoint::load(node, uid);
+    let saved = saved.as_ref();
+    let mut containers = saved.map(Checkpoint::containers).unwrap_or_default();
+    let messages = saved.map(Checkpoint::termination_messages);
+    let mut messages = messages.unwrap_or_default();
+    let existing: BTreeSet<String> = found.iter().map(|it| it.id.clone()).collect();
+    for container in found {
+        containers.observe(container, &existing, node.now_ms());
+    }
+    let interrupted = saved.into_iter().flat_map(Checkpoint::interrupted_starts);
+    let interrupted: BTreeSet<&str> = interrupted.collect();
+    // A container that never ran may still run once.
+    containers.0.retain(|it| {
+        let never_ran = it.state == ContainerState::Created && existing.contains(&it.id);
+        !never_ran || interrupted.contains(it.id.as_str())
+    });
+    let exited = containers.0.iter().filter(|it| it.exit_code().is_some());
+    for container in exited.filter(|it| !it.is_lost()) {
+        let message = messages.entry(container.id.clone());
+        message.or_insert_with(|| written_message(node, uid, container));
+    }
+    let start_ms = saved.and_then(|saved| saved.start_ms);
+    let failure = saved.and_then(|saved| saved.failure.clone());
+    let current = Checkpoint::new(&containers, &messages, start_ms, failure);
+    // The containers are removed anyway, because that may be what frees a full disk.
+    if saved != Some(&current)
+        && let Err(error) = current.save(node, uid, Durability::Synced).await
+    {
+        tracing::warn!(%error, pod = uid, "failed to write a pod's checkpoint; its latest exit codes are lost");
+    }
+}
