@@ -19,6 +19,7 @@ mod outages;
 mod purge;
 mod registry;
 mod rolling_update;
+mod run_once;
 mod runtime_class;
 mod streams;
 mod workload;
