@@ -2,26 +2,32 @@
 //!
 //! `services` translates the objects, and `kontiki-network` programs the kernel.
 
+mod announcements;
 pub(crate) mod services;
 
+use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
 use kontiki_network::{DualStackCidr, Error, NodeNetwork, PodNetwork, Result};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cache::{NetworkDelta, ObjectCache};
+use crate::network::announcements::Announcements;
 use crate::network::services::Slices;
 use crate::node::{ClusterSettings, NodeInfo};
 
 /// Changes that arrive within this time are applied together.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 const RETRY: Duration = Duration::from_secs(5);
-/// Interval at which the whole configuration is reapplied, because a firewall reload removes our rules.
+/// Interval at which the whole configuration is reapplied, because other programs may remove our rules.
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
+/// Interval at which the network is asked whether the machine's links or firewalls have changed.
+const POLL_PERIOD: Duration = Duration::from_secs(5);
 
 /// Connects the pod network to the assigned objects and to the settings of the cluster.
 pub struct NetworkManager {
@@ -31,6 +37,9 @@ pub struct NetworkManager {
     /// Why pods cannot be connected to the network; `None` if they can, or if that is unknown.
     pub error: watch::Sender<Option<String>>,
     settings: Mutex<ClusterSettings>,
+    announcements: Announcements,
+    /// Notified when something that is not an assigned object has changed.
+    refreshed: Notify,
     /// Held while NetworkPolicies are evaluated and applied, so that an older result never overwrites a newer one.
     policy_lock: tokio::sync::Mutex<()>,
 }
@@ -47,6 +56,8 @@ impl NetworkManager {
             pod_network,
             error: watch::Sender::new(None),
             settings: Mutex::default(),
+            announcements: Announcements::default(),
+            refreshed: Notify::new(),
             policy_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -57,6 +68,19 @@ impl NetworkManager {
 
     pub fn set_settings(&self, settings: ClusterSettings) {
         *self.settings.lock() = settings;
+    }
+
+    /// Has the network configured again, after a change of the node's address.
+    pub fn refresh(&self) {
+        self.refreshed.notify_one();
+    }
+
+    /// The annotations of the Node object that tell other nodes how to reach this one's pods.
+    pub fn annotations(&self) -> BTreeMap<&'static str, String> {
+        let announcement = self.pod_network.announcement().into_iter();
+        announcement
+            .map(|it| (POD_NETWORK_ANNOTATION, it.to_string()))
+            .collect()
     }
 
     pub fn is_dual_stack(&self) -> bool {
@@ -103,6 +127,7 @@ struct NetworkSyncer {
     /// When the first complete assignment arrived.
     assigned: Option<Instant>,
     checked: Instant,
+    polled: Instant,
 }
 
 /// Applies changes whenever `changed` is notified, until the agent stops.
@@ -116,6 +141,7 @@ pub async fn follow(network: Arc<NetworkManager>, changed: Arc<Notify>) {
         is_synced: true,
         assigned: None,
         checked: Instant::now(),
+        polled: Instant::now(),
     };
     loop {
         syncer.sync().await;
@@ -124,17 +150,22 @@ pub async fn follow(network: Arc<NetworkManager>, changed: Arc<Notify>) {
 
 impl NetworkSyncer {
     async fn sync(&mut self) {
-        let wait_time = match self.without_addresses() {
-            Some(since) => {
-                // A new node's addresses arrive right after its first assignment, so their absence is only reported if it lasts.
-                if since.elapsed() >= RETRY && self.network.error.borrow().is_none() {
-                    self.network.set_error(Some(&Error::NotConfigured));
-                }
-                RETRY
+        // A new node's addresses arrive right after its first assignment, so their absence is only reported if it lasts.
+        if self
+            .without_addresses()
+            .is_some_and(|since| since.elapsed() >= RETRY)
+            && self.network.error.borrow().is_none()
+        {
+            self.network.set_error(Some(&Error::NotConfigured));
+        }
+        let has_changed = tokio::select! {
+            () = self.changed.notified() => true,
+            () = self.network.refreshed.notified() => {
+                self.is_synced = false;
+                true
             }
-            None => RESYNC_PERIOD.saturating_sub(self.checked.elapsed()),
+            () = sleep_until(self.polled + POLL_PERIOD) => false,
         };
-        let has_changed = timeout(wait_time, self.changed.notified()).await.is_ok();
         // Check even while changes keep arriving, because they would all fail if a link or rule is missing.
         self.check().await;
         if !has_changed {
@@ -156,9 +187,13 @@ impl NetworkSyncer {
         self.assigned.filter(|_| is_missing)
     }
 
-    /// Restores what others have removed, if a check is due.
+    /// Follows changes of the machine and restores what others have removed, if a check is due.
     async fn check(&mut self) {
-        if self.checked.elapsed() < RESYNC_PERIOD {
+        if self.polled.elapsed() < POLL_PERIOD {
+            return;
+        }
+        self.polled = Instant::now();
+        if self.checked.elapsed() < RESYNC_PERIOD && !self.network.pod_network.is_outdated().await {
             return;
         }
         self.checked = Instant::now();

@@ -2,8 +2,8 @@
 //! and DNS.
 //!
 //! Each pod has a /32 and sends everything to the bridge's address, even for pods on the same node. So the kernel routes and
-//! translates all pod traffic, and nothing depends on bridge netfilter. Nodes on the same link are reached by a route, and
-//! others through a VXLAN tunnel (IPv4 only).
+//! translates all pod traffic, and nothing depends on bridge netfilter. Nodes on other machines are reached through VXLAN,
+//! through WireGuard, or by a route, as `paths` decides for each pair.
 //!
 //! IPv6 is only supported in addition to IPv4. It is a separate plane with the same code. A pod has the same offset in its
 //! node's prefix in both families, so only one of them has to be allocated.
@@ -19,18 +19,25 @@ mod ipam;
 mod isolation;
 pub mod linux;
 mod localhost;
+mod paths;
 mod services;
+mod tunnel_sources;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::ops::RangeInclusive;
 
 pub use address::{Address, SocketAddress};
 pub use cidr::{Cidr, DualStackCidr};
 use futures::future::BoxFuture;
 pub use isolation::Isolation;
+pub use paths::{Announcement, Backend, Obstacle, Path, PublicKey, VxlanEnd, WireGuardEnd};
 pub use services::catalog::Change;
 pub use services::{Endpoint, Host, Port, Protocol, Service, ServiceName, Target};
 use tokio::net::TcpStream;
+
+/// The MTUs that pods can have: from what every IPv4 host must accept, to the maximum of a veth.
+pub const MTU_RANGE: RangeInclusive<u32> = 576..=65_535;
 
 /// A failure to configure the network.
 #[derive(Debug, thiserror::Error)]
@@ -39,6 +46,10 @@ pub enum Error {
     NotConfigured,
     #[error("no address left in {0}")]
     Exhausted(Cidr),
+    #[error(
+        "pod-network is wireguard, but the kernel has no WireGuard; install its module (part of Linux since 5.6) and restart the agent"
+    )]
+    NoWireGuard,
     #[error("{what}: {reason}")]
     Kernel {
         /// The operation that was attempted.
@@ -47,7 +58,7 @@ pub enum Error {
     },
     #[error("{program}: {reason}")]
     Program {
-        /// `nft` or `iptables`.
+        /// Such as `nft` or `iptables`.
         program: &'static str,
         reason: String,
     },
@@ -112,13 +123,8 @@ pub struct Peer {
     pub node_ip: Ipv4Addr,
     /// Its IPv6 pod CIDR and address, if it is dual-stack.
     pub ipv6: Option<(Cidr<Ipv6Addr>, Ipv6Addr)>,
-}
-
-impl Peer {
-    /// Its IPv4 addresses.
-    pub fn ipv4(&self) -> (Cidr, Ipv4Addr) {
-        (self.pod_cidr, self.node_ip)
-    }
+    /// `None` if its agent predates announcements, or leaves the pod network to CNI plugins.
+    pub announcement: Option<Announcement>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -173,6 +179,26 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn apply_policies(&self, policies: Vec<Isolation>) -> BoxFuture<'_, Result<()>>;
     /// Removes all links, routes and rules of this node.
     fn cleanup(&self) -> BoxFuture<'_, Result<()>>;
+    /// Finds out what the kernel supports, and gets ready to receive by it. Call this before the announcement is published.
+    fn prepare(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
+    /// What other nodes have to know about this one. It does not change once the network is prepared.
+    fn announcement(&self) -> Option<Announcement> {
+        None
+    }
+    /// The IPv4 path to the peer with this pod CIDR; `None` if the network does not connect nodes, or has not done so yet.
+    fn path_to(&self, _pod_cidr: Cidr) -> Option<Path> {
+        None
+    }
+    /// What the last configuration could not achieve although the node's own pods are connected, in whole sentences.
+    fn problems(&self) -> Vec<String> {
+        Vec::new()
+    }
+    /// Whether the machine's links or firewalls have changed since the last configuration. It is cheap enough to be polled.
+    fn is_outdated(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
 }
 
 /// A hash of eight hexadecimal digits, which makes the names of a node's links and tables unique: two agents on one machine
@@ -202,6 +228,7 @@ mod tests {
                 let [pods, node] = [format!("fd00:0:0:{n}::"), format!("2001:db8::{n}")];
                 (Cidr::new(pods.parse().unwrap(), 64), node.parse().unwrap())
             }),
+            announcement: None,
         };
         let own = peer(2);
         let (pods, node_ip) = own.ipv6.unwrap();

@@ -6,15 +6,22 @@
 mod bridge_filter;
 pub mod cni;
 mod conntrack;
+mod firewall;
+mod firewalld;
 mod forwarding;
+mod guard;
 mod links;
+mod mesh;
+mod mtu;
 mod namespace;
+mod netlink;
 mod programs;
 pub mod reset;
 pub mod routes;
 mod stack;
 mod tunnel;
 pub mod virtual_ip;
+mod wireguard;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -25,22 +32,22 @@ use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::Mutex;
-use rtnetlink::Handle;
 use tokio::net::TcpStream;
 
 use self::cni::{Cni, Plugins};
+use self::firewall::{Fingerprint, Firewall, Openings};
 use self::forwarding::Pods;
+use self::mesh::Mesh;
+use self::mtu::{PodLinks, Uplinks};
 use self::namespace::PodLinkState;
-use self::routes::RouteSet;
 use self::stack::Stack;
-use self::tunnel::Tunnel;
 use crate::health::HealthChecks;
 use crate::ipam::Ipam;
 use crate::localhost::Localhost;
 use crate::services::frame::Frame;
 use crate::{
-    Change, Error, HostPort, Ipv6Config, Isolation, NodeNetwork, Peer, PodAttachment, PodNetwork,
-    Result, SocketAddress, dns, isolation, node_hash, short_hash,
+    Announcement, Backend, Change, Cidr, Error, HostPort, Isolation, NodeNetwork, PodAttachment,
+    PodNetwork, Result, SocketAddress, dns, isolation, node_hash, short_hash, tunnel_sources,
 };
 
 const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -49,6 +56,8 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 struct Names {
     hash: String,
     bridge: String,
+    vxlan: String,
+    wireguard: String,
     table: String,
 }
 
@@ -56,8 +65,12 @@ pub struct Linux {
     names: Names,
     /// CNI plugins that replace the built-in bridge and routes.
     plugins: Option<Arc<Plugins>>,
-    tunnel: Tunnel,
-    mtu: u32,
+    mesh: Mesh,
+    firewall: Firewall,
+    pod_links: PodLinks,
+    /// The state of the machine at the start of the last configuration.
+    machine: Mutex<Option<(Uplinks, Fingerprint)>>,
+    problems: Mutex<Vec<String>>,
     ipam: Mutex<Ipam>,
     network: Mutex<Option<NodeNetwork>>,
     ipv4: Stack<Ipv4Addr>,
@@ -72,18 +85,30 @@ pub struct Linux {
 }
 
 impl Linux {
-    /// The network of a node; the kernel is untouched until it is configured.
-    pub fn new(cluster_id: &str, node_name: &str, mtu: u32, plugins: Option<Cni>) -> Self {
+    /// The network of a node; the kernel is untouched until it is prepared or configured. Without `mtu`, the MTU of pods
+    /// follows the machine's links.
+    pub fn new(
+        cluster_id: &str,
+        node_name: &str,
+        mtu: impl Into<Option<u32>>,
+        plugins: Option<Cni>,
+    ) -> Self {
         let hash = node_hash(cluster_id, node_name);
+        let names = Names {
+            bridge: format!("ktk{hash}"),
+            vxlan: format!("ktv{hash}"),
+            wireguard: format!("ktw{hash}"),
+            table: format!("kontiki_{hash}"),
+            hash,
+        };
         Self {
             plugins: plugins.map(|paths| Arc::new(Plugins::new(paths))),
-            tunnel: Tunnel::new(cluster_id, &hash, mtu),
-            names: Names {
-                bridge: format!("ktk{hash}"),
-                table: format!("kontiki_{hash}"),
-                hash,
-            },
-            mtu,
+            mesh: Mesh::new(cluster_id, names.clone(), mtu.into()),
+            firewall: Firewall::default(),
+            pod_links: PodLinks::new(&names.bridge),
+            machine: Mutex::default(),
+            problems: Mutex::default(),
+            names,
             ipam: Mutex::default(),
             network: Mutex::default(),
             ipv4: Stack::default(),
@@ -93,6 +118,19 @@ impl Linux {
             dns: tokio::sync::Mutex::default(),
             checks: tokio::sync::Mutex::default(),
             localhost: None,
+        }
+    }
+
+    pub fn with_backend(mut self, backend: Backend) -> Self {
+        self.mesh.backend = backend;
+        self
+    }
+
+    /// Records changes of firewalld's permanent configuration in this directory, so that another process can undo them.
+    pub fn with_data_dir(self, data_dir: &Path) -> Self {
+        Self {
+            firewall: Firewall::new(data_dir),
+            ..self
         }
     }
 
@@ -122,11 +160,8 @@ impl Linux {
         if self.plugins.is_some() {
             // IPv6 is not supported with CNI plugins, which would have to assign those addresses too.
             network.ipv6 = None;
-            let pods = Pods::at(network.cluster_cidr, &self.names.bridge);
-            forwarding::ensure(forwarding::IPV4, &pods).await?;
-        } else {
-            self.connect_nodes(&network).await?;
         }
+        self.connect_machine(&network).await?;
         let ipv6 = network.ipv6.as_ref().map(|ipv6| ipv6.pod_cidr);
         self.ipam.lock().set_cidr(network.pod_cidr, ipv6);
         // Changes of peers do not affect DNS.
@@ -143,66 +178,63 @@ impl Linux {
         // Check this last, because the plugins may be installed by a pod that needs Services.
         match &self.plugins {
             Some(plugins) => plugins.ready().await,
-            None => Ok(()),
+            None => self.mesh.check_backend(),
         }
     }
 
-    /// Sets up the bridge, and the routes to the pods of other nodes.
-    async fn connect_nodes(&self, network: &NodeNetwork) -> Result<()> {
+    /// Sets up everything but Services, DNS and NetworkPolicies.
+    async fn connect_machine(&self, network: &NodeNetwork) -> Result<()> {
+        let (uplinks, fingerprint) = inspect_machine(network).await?;
+        *self.machine.lock() = Some((uplinks.clone(), fingerprint));
+        let mut problems = Vec::new();
+        if self.plugins.is_some() {
+            let openings = Openings {
+                bridge: self.names.bridge.clone(),
+                has_other_links: true,
+                ipv4: Some(Pods {
+                    cluster_cidr: network.cluster_cidr,
+                    gateway: None,
+                }),
+                ..Openings::default()
+            };
+            self.firewall.open(&openings, &mut problems).await?;
+        } else {
+            self.connect_nodes(network, &uplinks, &mut problems).await?;
+        }
+        let mut known = self.problems.lock();
+        for problem in problems.iter().filter(|it| !known.contains(it)) {
+            tracing::warn!(problem, "the pod network is impaired");
+        }
+        *known = problems;
+        Ok(())
+    }
+
+    /// Sets up the bridge, and the paths to the pods of other nodes.
+    async fn connect_nodes(
+        &self,
+        network: &NodeNetwork,
+        uplinks: &Uplinks,
+        problems: &mut Vec<String>,
+    ) -> Result<()> {
         let handle = connect()?;
         let gateway = Ipam::gateway(network.pod_cidr);
         let bridge = &self.names.bridge;
-        let index =
-            links::ensure_bridge(&handle, bridge, gateway, network.pod_cidr, self.mtu).await?;
+        let bridge_index = links::ensure_bridge(&handle, bridge, gateway, network.pod_cidr).await?;
         programs::set_sysctl(&format!("net/ipv4/conf/{bridge}/send_redirects"), "0")?;
         if let Err(error) = bridge_filter::ensure(&handle, &self.names).await {
             static WARN_ONCE: Once = Once::new();
             let what = "failed to install the bridge filter; pods that forge frames can bypass NetworkPolicies";
             WARN_ONCE.call_once(|| tracing::warn!(%error, "{what}"));
         }
-        let route_set = RouteSet {
-            gateway,
-            services: network.service_cidr,
-            peers: network.elsewhere().map(Peer::ipv4).collect(),
+        let node = mesh::Node {
+            handle: &handle,
+            network,
+            uplinks,
+            firewall: &self.firewall,
+            pod_links: &self.pod_links,
+            bridge_index,
         };
-        let (hash, tunnel) = (&self.names.hash, &self.tunnel);
-        let behind_routers = routes::ensure(&handle, hash, index, route_set).await?;
-        let tunneled =
-            routes::ensure_by_tunnel(&handle, hash, tunnel, network, behind_routers).await;
-        if let Err(error) = tunneled {
-            // Without VXLAN support, nodes on the same link are still reachable.
-            tracing::warn!(%error, "failed to set up the tunnel; pods on nodes behind routers are unreachable");
-        }
-        forwarding::ensure(forwarding::IPV4, &Pods::behind(bridge)).await?;
-        match &network.ipv6 {
-            Some(ipv6) => self.connect_ipv6(&handle, index, network, ipv6).await,
-            None => Ok(()),
-        }
-    }
-
-    async fn connect_ipv6(
-        &self,
-        handle: &Handle,
-        index: u32,
-        network: &NodeNetwork,
-        ipv6: &Ipv6Config,
-    ) -> Result<()> {
-        let bridge = &self.names.bridge;
-        let gateway = Ipam::gateway(ipv6.pod_cidr);
-        for (setting, value) in [("disable_ipv6", "0"), ("accept_dad", "0")] {
-            programs::set_sysctl(&format!("net/ipv6/conf/{bridge}/{setting}"), value)?;
-        }
-        links::add_address(handle, index, gateway.into(), ipv6.pod_cidr.prefix_len()).await?;
-        programs::forward_ipv6()?;
-        let route_set = RouteSet {
-            gateway,
-            services: ipv6.service_cidr,
-            peers: network.elsewhere().filter_map(|peer| peer.ipv6).collect(),
-        };
-        for (_, node) in routes::ensure(handle, &self.names.hash, index, route_set).await? {
-            tracing::warn!(%node, "the node is not on a directly attached link, so its pods are unreachable over IPv6");
-        }
-        forwarding::ensure(forwarding::IPV6, &Pods::behind(bridge)).await
+        self.mesh.connect(node, problems).await
     }
 
     /// Starts or replaces the DNS server, with the current domain and prefixes.
@@ -260,12 +292,12 @@ impl Linux {
             address,
             gateway: Ipam::gateway(network.pod_cidr),
             ipv6: self.ipv6_address(address).zip(gateway),
-            mtu: self.mtu,
+            mtu: self.pod_links.mtu(),
         };
         match (namespace::has(attachment.pid, &plan).await?, plan.ipv6) {
             (PodLinkState::Missing, _) => {
                 links::delete(&handle, &host_link).await?;
-                namespace::connect(attachment.pid, plan).await?;
+                namespace::connect(attachment.pid, plan.clone()).await?;
             }
             // The pod was connected before the cluster became dual-stack.
             (PodLinkState::Ipv4Only, Some((address, gateway))) => {
@@ -275,6 +307,8 @@ impl Linux {
         }
         let Names { hash, bridge, .. } = &self.names;
         links::join_bridge(&handle, &host_link, bridge, bridge_filter::group(hash)).await?;
+        let (uid, pid) = (&attachment.pod_uid, attachment.pid);
+        self.pod_links.add(&handle, uid, pid, plan).await?;
         Ok(address)
     }
 
@@ -308,7 +342,9 @@ impl Linux {
         let isolation = || {
             let ipam = self.ipam.lock();
             let address = |uid: &str| ipam.address(uid);
-            let mut rules = isolation::rules(&self.policies.lock(), address, Some);
+            let policies = self.policies.lock();
+            let mut rules =
+                isolation::rules(&tunnel_sources::ipv4(&policies, &network), address, Some);
             rules.add_host_ports(&self.host_ports.lock(), address);
             if self.plugins.is_some() {
                 rules.add_hairpins(ipam.addresses());
@@ -340,7 +376,9 @@ impl Linux {
             let ipam = self.ipam.lock();
             let address = |uid: &str| ipam.ipv6_address(ipam.address(uid)?);
             let peer = |ip| network.counterpart(ip);
-            let mut rules = isolation::rules(&self.policies.lock(), address, peer);
+            let policies = self.policies.lock();
+            let mut rules =
+                isolation::rules(&tunnel_sources::ipv6(&policies, &network), address, peer);
             rules.add_host_ports(&self.host_ports.lock(), address);
             rules
         };
@@ -352,21 +390,17 @@ impl Linux {
             plugins.clean_up().await;
         }
         let handle = connect()?;
-        for program in [forwarding::IPV4, forwarding::IPV6] {
-            forwarding::remove(program, &self.names.bridge).await?;
-        }
-        routes::remove_all::<Ipv4Addr>(&handle, &self.names.hash).await?;
-        routes::remove_all::<Ipv6Addr>(&handle, &self.names.hash).await?;
+        self.mesh.remove(&handle).await?;
         links::delete_ports(&handle, &self.names.bridge).await?;
         links::delete(&handle, &self.names.bridge).await?;
-        self.tunnel.remove(&handle).await?;
         if let Err(error) = bridge_filter::remove(&self.names.table).await {
             tracing::debug!(%error, "failed to remove the bridge filter");
         }
         if let Err(error) = self.ipv6.remove(&self.names.table).await {
             tracing::debug!(%error, "failed to remove the IPv6 table");
         }
-        self.ipv4.remove(&self.names.table).await
+        self.ipv4.remove(&self.names.table).await?;
+        self.firewall.remove(&self.names.bridge).await
     }
 }
 
@@ -393,6 +427,7 @@ impl PodNetwork for Linux {
     fn release(&self, pod_uid: &str) {
         self.ipam.lock().release(pod_uid);
         self.host_ports.lock().remove(pod_uid);
+        self.pod_links.remove(pod_uid);
         if let Some(plugins) = self.plugins.clone() {
             // Only the current records, because the pod may be connected again in the meantime.
             let records = plugins.records(pod_uid);
@@ -439,6 +474,47 @@ impl PodNetwork for Linux {
     fn cleanup(&self) -> BoxFuture<'_, Result<()>> {
         self.cleanup_inner().boxed()
     }
+
+    fn prepare(&self) -> BoxFuture<'_, ()> {
+        async move {
+            if self.plugins.is_some() {
+                return;
+            }
+            let prepared = async { self.mesh.prepare(&connect()?, &self.firewall).await };
+            if let Err(error) = prepared.await {
+                tracing::warn!(%error, "failed to prepare the tunnels");
+            }
+        }
+        .boxed()
+    }
+
+    fn announcement(&self) -> Option<Announcement> {
+        self.mesh.announcement()
+    }
+
+    fn path_to(&self, pod_cidr: Cidr) -> Option<crate::Path> {
+        self.mesh.path_to(pod_cidr)
+    }
+
+    fn problems(&self) -> Vec<String> {
+        self.problems.lock().clone()
+    }
+
+    fn is_outdated(&self) -> BoxFuture<'_, bool> {
+        async move {
+            let Some(network) = self.network.lock().clone() else {
+                return false;
+            };
+            let now = inspect_machine(&network).await;
+            now.is_ok_and(|now| self.machine.lock().as_ref() != Some(&now))
+        }
+        .boxed()
+    }
+}
+
+async fn inspect_machine(network: &NodeNetwork) -> Result<(Uplinks, Fingerprint)> {
+    let uplinks = Uplinks::find(&connect()?, network).await?;
+    Ok((uplinks, Fingerprint::take()))
 }
 
 /// Opens a netlink connection in the caller's network namespace. It closes when the handle is dropped.

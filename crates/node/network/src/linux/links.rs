@@ -1,14 +1,14 @@
-//! The bridge of the node, and the host side of the pods' links.
+//! The bridge of the node, the host side of the pods' links, and what its tunnels have in common.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
 use nix::errno::Errno;
-use rtnetlink::packet_route::address::AddressHeaderFlags;
+use rtnetlink::packet_route::address::{AddressHeaderFlags, AddressMessage};
 use rtnetlink::packet_route::link::{LinkAttribute, LinkMessage};
 use rtnetlink::{Handle, LinkBridge, LinkBridgePort, LinkUnspec};
 
-use super::{check, errno, kernel};
+use super::{check, errno, kernel, programs, routes};
 use crate::{Cidr, Result};
 
 /// A hardware address that is derived from the IP address, like the CNI bridge plugin does. So if a new pod gets the address of
@@ -24,12 +24,10 @@ pub async fn ensure_bridge(
     name: &str,
     gateway: Ipv4Addr,
     pod_cidr: Cidr,
-    mtu: u32,
 ) -> Result<u32> {
     // Fix the hardware address. By default it changes with the ports, which would leave stale ARP entries in pods.
     let bridge = LinkBridge::new(name)
         .address(hardware_address(gateway))
-        .mtu(mtu)
         .build();
     let added = handle.link().add(bridge).execute().await;
     check(added, &[Errno::EEXIST], format!("create bridge {name}"))?;
@@ -83,28 +81,120 @@ pub async fn delete(handle: &Handle, name: &str) -> Result<()> {
 }
 
 pub async fn delete_ports(handle: &Handle, bridge: &str) -> Result<()> {
-    let Some(bridge_index) = index_of(handle, bridge).await? else {
-        return Ok(());
-    };
-    let mut links = handle.link().get().execute();
-    let mut ports = Vec::new();
-    while let Some(link) = links
-        .try_next()
-        .await
-        .map_err(|error| kernel("list links", &error))?
-    {
-        if link
-            .attributes
-            .contains(&LinkAttribute::Controller(bridge_index))
-        {
-            ports.push(link.header.index);
-        }
-    }
-    for index in ports {
-        let gone = handle.link().del(index).execute().await;
+    for port in ports(handle, bridge).await? {
+        let gone = handle.link().del(port.index).execute().await;
         check(gone, &[Errno::ENODEV], "delete a pod's link")?;
     }
     Ok(())
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Link {
+    pub index: u32,
+    pub name: String,
+    pub mtu: u32,
+}
+
+impl From<&LinkMessage> for Link {
+    fn from(message: &LinkMessage) -> Self {
+        let (mut name, mut mtu) = (String::new(), 0);
+        for attribute in &message.attributes {
+            match attribute {
+                LinkAttribute::IfName(it) => name.clone_from(it),
+                LinkAttribute::Mtu(it) => mtu = *it,
+                _ => {}
+            }
+        }
+        let index = message.header.index;
+        Self { index, name, mtu }
+    }
+}
+
+pub async fn ports(handle: &Handle, bridge: &str) -> Result<Vec<Link>> {
+    let Some(bridge_index) = index_of(handle, bridge).await? else {
+        return Ok(Vec::new());
+    };
+    let controller = LinkAttribute::Controller(bridge_index);
+    let mut links = handle.link().get().execute();
+    let mut ports = Vec::new();
+    let failed = |error| kernel("list links", &error);
+    while let Some(link) = links.try_next().await.map_err(failed)? {
+        if link.attributes.contains(&controller) {
+            ports.push(Link::from(&link));
+        }
+    }
+    Ok(ports)
+}
+
+/// An absent link is not an error, because pods come and go.
+pub async fn set_mtu(handle: &Handle, name: &str, mtu: u32) -> Result<()> {
+    let change = LinkUnspec::new_with_name(name).mtu(mtu).build();
+    let changed = handle.link().set(change).execute().await;
+    check(
+        changed,
+        &[Errno::ENODEV],
+        format!("set the MTU of {name} to {mtu}"),
+    )
+}
+
+/// Gives a tunnel its MTU and the first address of the pod CIDR, and brings it up. Returns its index.
+pub async fn raise_tunnel(handle: &Handle, name: &str, pod_cidr: Cidr, mtu: u32) -> Result<u32> {
+    let index = get(handle, name).await?.header.index;
+    let own = IpAddr::from(pod_cidr.network());
+    add_address(handle, index, own, 32).await?;
+    // The node may have had another pod CIDR.
+    for address in addresses(handle).await? {
+        let mut ips = address.attributes.iter().filter_map(routes::local);
+        if address.header.index == index && ips.any(|ip| ip.is_ipv4() && ip != own) {
+            let gone = handle.address().del(address).execute().await;
+            check(
+                gone,
+                &[Errno::EADDRNOTAVAIL],
+                format!("remove an old address of {name}"),
+            )?;
+        }
+    }
+    // A peer may change to the tunnel before this node does, so its packets need not come the way that replies go.
+    programs::set_sysctl(&format!("net/ipv4/conf/{name}/rp_filter"), "2")?;
+    let up = LinkUnspec::new_with_index(index).mtu(mtu).up().build();
+    let changed = handle.link().set(up).execute().await;
+    check(changed, &[], format!("set {name} up"))?;
+    Ok(index)
+}
+
+/// Enables IPv6 on a link of the node, and gives it an address.
+pub async fn enable_ipv6(handle: &Handle, name: &str, address: Ipv6Addr, length: u8) -> Result<()> {
+    for (setting, value) in [
+        ("disable_ipv6", "0"),
+        ("accept_dad", "0"),
+        ("accept_ra", "0"),
+    ] {
+        programs::set_sysctl(&format!("net/ipv6/conf/{name}/{setting}"), value)?;
+    }
+    let index = get(handle, name).await?.header.index;
+    add_address(handle, index, address.into(), length).await
+}
+
+pub async fn addresses(handle: &Handle) -> Result<Vec<AddressMessage>> {
+    let addresses = handle.address().get().execute().try_collect().await;
+    addresses.map_err(|error| kernel("list addresses", &error))
+}
+
+pub async fn by_index(handle: &Handle, index: u32) -> Option<Link> {
+    let found = handle
+        .link()
+        .get()
+        .match_index(index)
+        .execute()
+        .try_next()
+        .await;
+    Some(Link::from(&found.ok()??))
+}
+
+/// Finds a link that has to exist.
+pub async fn get(handle: &Handle, name: &str) -> Result<LinkMessage> {
+    let found = find(handle, name).await?;
+    found.ok_or_else(|| kernel(format!("look for {name}"), &Errno::ENODEV))
 }
 
 pub async fn index_of(handle: &Handle, name: &str) -> Result<Option<u32>> {

@@ -1,12 +1,16 @@
-//! Runs the programs that configure the kernel (`nft`, `iptables`), never through a shell, and writes to `/proc/sys`.
+//! Runs the programs that configure the kernel (`nft`, `iptables`, `firewall-cmd`), never through a shell, and writes to `/proc/sys`.
 
 use std::process::Stdio;
+use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 
 use super::kernel;
 use crate::{Error, Result};
+
+/// How long `iptables` may wait for its lock, and `firewall-cmd` for its daemon.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs one `nft` transaction.
 pub async fn nft(text: &str) -> Result<()> {
@@ -43,37 +47,46 @@ pub async fn remove_table(family: &str, table: &str) -> Result<()> {
     nft(&format!("add table {name}\ndelete table {name}\n")).await
 }
 
-/// Runs `iptables` or `ip6tables`, and returns whether it succeeded.
-pub async fn tables(program: &'static str, arguments: &[&str]) -> Result<bool> {
-    let status = Command::new(program)
-        .arg("-w")
+/// The result of a program that has run to its end.
+pub struct Outcome {
+    pub is_success: bool,
+    pub stdout: String,
+    /// The first lines of its standard error.
+    pub complaint: String,
+}
+
+/// Runs a program. Returns `None` if it is not installed.
+pub async fn run(program: &'static str, arguments: &[&str]) -> Result<Option<Outcome>> {
+    let failed = |reason: String| Error::Program { program, reason };
+    let mut command = Command::new(program);
+    command
         .args(arguments)
-        .stdout(Stdio::null())
-        .stderr(Stdio::null())
-        .kill_on_drop(true)
-        .status()
-        .await;
-    match status {
-        Ok(status) => Ok(status.success()),
-        Err(error) => Err(Error::Program {
-            program,
-            reason: error.to_string(),
-        }),
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    match tokio::time::timeout(TIMEOUT, command.output()).await {
+        Ok(Ok(output)) => {
+            let stderr = String::from_utf8_lossy(&output.stderr);
+            Ok(Some(Outcome {
+                is_success: output.status.success(),
+                stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+                complaint: stderr.lines().take(3).collect::<Vec<_>>().join(" "),
+            }))
+        }
+        Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Ok(Err(error)) => Err(failed(error.to_string())),
+        Err(_) => Err(failed(format!("it did not finish within {TIMEOUT:?}"))),
     }
 }
 
-/// The output of `iptables -S` or `ip6tables -S`.
-pub async fn listed(program: &'static str) -> Result<String> {
-    let output = Command::new(program)
-        .args(["-w", "-S"])
-        .kill_on_drop(true)
-        .output()
-        .await;
-    let output = output.map_err(|error| Error::Program {
-        program,
-        reason: error.to_string(),
-    })?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+/// Runs a program that has to succeed, and returns its output.
+pub async fn require(program: &'static str, arguments: &[&str]) -> Result<String> {
+    let complaint = match run(program, arguments).await? {
+        Some(outcome) if outcome.is_success => return Ok(outcome.stdout),
+        Some(outcome) => outcome.complaint,
+        None => "the program is not installed".to_owned(),
+    };
+    let reason = format!("{}: {complaint}", arguments.join(" "));
+    Err(Error::Program { program, reason })
 }
 
 /// Enables IPv6 forwarding.

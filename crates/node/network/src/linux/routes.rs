@@ -2,127 +2,210 @@
 //!
 //! Our routes are recognized by their protocol number, and by a metric that is specific to this node.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
 use nix::errno::Errno;
+use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
 use rtnetlink::packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope,
+    RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
-use rtnetlink::{Handle, RouteMessageBuilder};
+use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
+use rtnetlink::{Handle, IpVersion, RouteMessageBuilder};
 
-use super::tunnel::Tunnel;
 use super::{check, kernel};
-use crate::{Address, Cidr, NodeNetwork, Result};
+use crate::{Address, Cidr, Result};
 
 /// Marks a route as Kontiki's; any number that no routing daemon uses.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(107);
+const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
+/// The numbers of the nodes' own tables start here, far above those that people choose.
+const OWN_TABLES: u32 = 0x6b74_0000;
+/// Before the rule of the main table, which has 32,766.
+const RULE_PRIORITY: u32 = 32_000;
 
-pub struct RouteSet<A> {
-    pub gateway: A,
-    pub services: Cidr<A>,
-    /// The pod CIDR and the address of each other node.
-    pub peers: Vec<(Cidr<A>, A)>,
+/// Where a route leads.
+#[derive(Debug, Clone, Copy)]
+pub enum Hop<A> {
+    /// To the node's bridge, with the bridge's address as the source.
+    Bridge {
+        index: u32,
+        source: A,
+    },
+    /// To a machine on a directly attached link. The kernel rejects any other.
+    Machine(A),
+    Tunnel {
+        index: u32,
+        gateway: Option<A>,
+    },
+    Unreachable,
 }
 
-/// Sets up the routes to the Service network and to peers. Returns the peers that are not on a directly attached link.
-pub async fn ensure<A: Address>(
-    handle: &Handle,
-    hash: &str,
-    bridge: u32,
-    route_set: RouteSet<A>,
-) -> Result<Vec<(Cidr<A>, A)>> {
-    let metric = metric(hash);
-    let mut desired = BTreeSet::from([route_set.services]);
-    // Service addresses are always translated before a packet leaves, but a machine without a default route could not even send
-    // one.
-    let services = builder(route_set.services, metric)?
-        .output_interface(bridge)
-        .pref_source(route_set.gateway.into())
-        .map_err(|error| kernel("route to services", &error))?
-        .scope(RouteScope::Link)
-        .build();
-    let added = handle.route().add(services).replace().execute().await;
-    check(added, &[Errno::EEXIST], "route to services")?;
-
-    let mut behind_routers = Vec::new();
-    for (pods, node) in route_set.peers {
-        desired.insert(pods);
-        let route = builder(pods, metric)?
-            .gateway(node.into())
-            .map_err(|error| kernel(format!("route to {pods}"), &error))?
-            .build();
-        let added = handle.route().add(route).replace().execute().await;
-        // The kernel rejects a gateway that is not on a directly attached link.
-        if check(added, &[Errno::EEXIST], format!("route to {pods}")).is_err() {
-            behind_routers.push((pods, node));
-        }
-    }
-    for (prefix, route) in ours(handle, metric).await? {
-        if !desired.contains(&prefix) {
-            let gone = handle.route().del(route).execute().await;
-            check(gone, &[Errno::ESRCH], format!("remove route to {prefix}"))?;
-        }
-    }
-    Ok(behind_routers)
-}
-
-/// Routes the pod CIDRs of these peers through the tunnel.
-pub async fn ensure_by_tunnel(
-    handle: &Handle,
-    hash: &str,
-    tunnel: &Tunnel,
-    network: &NodeNetwork,
-    peers: Vec<(Cidr, Ipv4Addr)>,
-) -> Result<()> {
-    if peers.is_empty() {
-        return tunnel.remove(handle).await;
-    }
-    let end = tunnel.ensure(handle, network).await?;
-    for (pods, node) in peers {
-        if let Err(error) = add_tunnel_route(handle, metric(hash), tunnel, end, (pods, node)).await
-        {
-            // One unreachable node must not affect the others.
-            tracing::warn!(%error, %node, "failed to add a tunnel route to the pods of a node");
-        }
-    }
-    Ok(())
-}
-
-async fn add_tunnel_route(
-    handle: &Handle,
+/// One pass over the node's routes of a family: those that are neither set nor kept are removed at the end.
+pub struct Routes<A> {
+    handle: Handle,
     metric: u32,
-    tunnel: &Tunnel,
-    end: u32,
-    peer: (Cidr, Ipv4Addr),
-) -> Result<()> {
-    let far_end = tunnel.add_peer(handle, end, peer).await?;
-    let what = format!("route to {} by the tunnel", peer.0);
-    let route = builder(peer.0, metric)?
-        .gateway(far_end.into())
-        .map_err(|error| kernel(&*what, &error))?
-        .output_interface(end)
-        .onlink()
-        .build();
-    let added = handle.route().add(route).replace().execute().await;
-    check(added, &[Errno::EEXIST], what)
+    /// The tables that get the routes to peers.
+    tables: Vec<u32>,
+    /// The pod CIDR whose packets use the node's own table.
+    own_source: Option<Cidr<A>>,
+    /// By table and destination.
+    unclaimed: BTreeMap<(u32, Cidr<A>), RouteMessage>,
+}
+
+impl<A: Address> Routes<A> {
+    /// Nodes that share a machine each have a route to the same peer in the main table, where only one of them can win. With
+    /// `own_source`, packets from there use a copy of the routes in a table of this node, and so its tunnel and its key.
+    pub async fn load(handle: &Handle, hash: &str, own_source: Option<Cidr<A>>) -> Result<Self> {
+        let metric = metric(hash);
+        let own_table = own_source.map(|_| OWN_TABLES + metric);
+        Ok(Self {
+            handle: handle.clone(),
+            metric,
+            tables: [MAIN_TABLE].into_iter().chain(own_table).collect(),
+            own_source,
+            unclaimed: ours(handle, metric).await?,
+        })
+    }
+
+    /// Whether any route that was found leads to another machine directly.
+    pub fn has_direct(&self, tunnel: u32) -> bool {
+        let is_gateway = |it: &RouteAttribute| matches!(it, RouteAttribute::Gateway(_));
+        let mut routes = self.unclaimed.values();
+        routes.any(|route| {
+            route.attributes.iter().any(is_gateway) && output_link(route) != Some(tunnel)
+        })
+    }
+
+    /// Keeps the route to a peer's pods if it leads through this link. Returns whether it does.
+    pub fn keep(&mut self, pods: Cidr<A>, index: u32) -> bool {
+        let link = |table: &u32| output_link(self.unclaimed.get(&(*table, pods))?);
+        let is_right = self.tables.iter().all(|table| link(table) == Some(index));
+        if is_right {
+            for table in &self.tables {
+                self.unclaimed.remove(&(*table, pods));
+            }
+        }
+        is_right
+    }
+
+    /// Sets the route to a peer's pods. An existing one is replaced atomically.
+    pub async fn set_peer(&mut self, pods: Cidr<A>, hop: Hop<A>) -> Result<()> {
+        for table in self.tables.clone() {
+            self.set_in(table, pods, hop).await?;
+        }
+        Ok(())
+    }
+
+    /// Sets a route of the main table.
+    pub async fn set(&mut self, prefix: Cidr<A>, hop: Hop<A>) -> Result<()> {
+        self.set_in(MAIN_TABLE, prefix, hop).await
+    }
+
+    async fn set_in(&mut self, table: u32, prefix: Cidr<A>, hop: Hop<A>) -> Result<()> {
+        let what = || format!("route to {prefix}");
+        let invalid = |error| kernel(what(), &error);
+        let route = RouteMessageBuilder::<IpAddr>::new()
+            .destination_prefix(prefix.network().into(), prefix.prefix_len())
+            .map_err(invalid)?
+            .table_id(table)
+            .priority(self.metric)
+            .protocol(PROTOCOL);
+        let route = match hop {
+            Hop::Bridge { index, source } => {
+                let route = route.pref_source(source.into()).map_err(invalid)?;
+                route.output_interface(index).scope(RouteScope::Link)
+            }
+            Hop::Machine(address) => route.gateway(address.into()).map_err(invalid)?,
+            Hop::Tunnel { index, gateway } => {
+                let route = route.output_interface(index);
+                match gateway {
+                    None => route.scope(RouteScope::Link),
+                    Some(gateway) => route.gateway(gateway.into()).map_err(invalid)?.onlink(),
+                }
+            }
+            Hop::Unreachable => route.kind(RouteType::Unreachable),
+        };
+        let added = self.handle.route().add(route.build()).replace().execute();
+        check(added.await, &[Errno::EEXIST], what())?;
+        self.unclaimed.remove(&(table, prefix));
+        Ok(())
+    }
+
+    /// Removes the routes that were neither set nor kept.
+    pub async fn finish(mut self) -> Result<()> {
+        self.set_rule().await?;
+        for ((_, prefix), route) in std::mem::take(&mut self.unclaimed) {
+            let gone = self.handle.route().del(route).execute().await;
+            // Routes disappear with their link.
+            let ignored = [Errno::ESRCH, Errno::ENODEV];
+            check(gone, &ignored, format!("remove route to {prefix}"))?;
+        }
+        Ok(())
+    }
+
+    /// Adds or removes the rule that selects the node's own table.
+    async fn set_rule(&self) -> Result<()> {
+        let (version, family) = match A::BITS {
+            32 => (IpVersion::V4, AddressFamily::Inet),
+            _ => (IpVersion::V6, AddressFamily::Inet6),
+        };
+        let table = OWN_TABLES + self.metric;
+        let source = self
+            .own_source
+            .map(|it| RuleAttribute::Source(it.network().into()));
+        // A kernel without policy routing has no rules to remove.
+        let rules = self
+            .handle
+            .rule()
+            .get(version)
+            .execute()
+            .try_collect()
+            .await;
+        let rules: Vec<RuleMessage> = rules.unwrap_or_default();
+        for rule in rules {
+            let is_ours = rule.header.family == family
+                && rule.attributes.contains(&RuleAttribute::Table(table));
+            if is_ours
+                && !source
+                    .as_ref()
+                    .is_some_and(|it| rule.attributes.contains(it))
+            {
+                let gone = self.handle.rule().del(rule).execute().await;
+                check(gone, &[Errno::ENOENT], "remove a routing rule")?;
+            }
+        }
+        let (Some(pods), Some(source)) = (self.own_source, source) else {
+            return Ok(());
+        };
+        let request = self.handle.rule().add().action(RuleAction::ToTable);
+        let mut request = request.table_id(table).priority(RULE_PRIORITY);
+        let rule = request.message_mut();
+        (rule.header.family, rule.header.src_len) = (family, pods.prefix_len());
+        rule.attributes.push(source);
+        let what = format!("routing rule for {pods}");
+        check(request.execute().await, &[Errno::EEXIST], what)
+    }
 }
 
 pub async fn remove_all<A: Address>(handle: &Handle, hash: &str) -> Result<()> {
-    for (prefix, route) in ours::<A>(handle, metric(hash)).await? {
-        let gone = handle.route().del(route).execute().await;
-        check(gone, &[Errno::ESRCH], format!("remove route to {prefix}"))?;
-    }
-    Ok(())
+    Routes::<A>::load(handle, hash, None).await?.finish().await
 }
 
-fn builder<A: Address>(prefix: Cidr<A>, metric: u32) -> Result<RouteMessageBuilder> {
-    let route = RouteMessageBuilder::<IpAddr>::new()
-        .destination_prefix(prefix.network().into(), prefix.prefix_len())
-        .map_err(|error| kernel(format!("route to {prefix}"), &error))?;
-    Ok(route.priority(metric).protocol(PROTOCOL))
+/// The link by which the kernel would send to an address; `None` if it has no route.
+pub async fn link_towards(handle: &Handle, address: Ipv4Addr) -> Option<u32> {
+    let query = RouteMessageBuilder::<Ipv4Addr>::new().destination_prefix(address, 32);
+    let route = handle.route().get(query.build()).execute().try_next().await;
+    output_link(&route.ok()??)
+}
+
+fn output_link(route: &RouteMessage) -> Option<u32> {
+    route.attributes.iter().find_map(|it| match it {
+        RouteAttribute::Oif(index) => Some(*index),
+        _ => None,
+    })
 }
 
 /// The request to dump all routes of a family.
@@ -138,8 +221,11 @@ fn metric(hash: &str) -> u32 {
     1000 + u32::from_str_radix(&hash[..4], 16).unwrap_or(0)
 }
 
-async fn ours<A: Address>(handle: &Handle, metric: u32) -> Result<Vec<(Cidr<A>, RouteMessage)>> {
-    let mut found = Vec::new();
+async fn ours<A: Address>(
+    handle: &Handle,
+    metric: u32,
+) -> Result<BTreeMap<(u32, Cidr<A>), RouteMessage>> {
+    let mut found = BTreeMap::new();
     let mut routes = handle.route().get(all::<A>()).execute();
     let list = |error| kernel("list routes", &error);
     while let Some(route) = routes.try_next().await.map_err(list)? {
@@ -157,7 +243,11 @@ async fn ours<A: Address>(handle: &Handle, metric: u32) -> Result<Vec<(Cidr<A>, 
             && route.header.protocol == PROTOCOL
         {
             let prefix = Cidr::new(address, route.header.destination_prefix_length);
-            found.push((prefix, route));
+            let table = route.attributes.iter().find_map(|it| match it {
+                RouteAttribute::Table(table) => Some(*table),
+                _ => None,
+            });
+            found.insert((table.unwrap_or(MAIN_TABLE), prefix), route);
         }
     }
     Ok(found)

@@ -1,89 +1,150 @@
-//! A VXLAN tunnel to the pods of nodes that are behind a router.
+//! A VXLAN tunnel to the pods of other nodes.
 //!
 //! No addresses are learned or resolved. Each node's end has the first address of its pod prefix and a hardware address derived
-//! from it, so everything about a peer follows from its prefix and its address.
+//! from it, so everything about a peer follows from its prefix, its address and its VXLAN ID.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use nix::errno::Errno;
-use rtnetlink::packet_route::neighbour::{NeighbourFlags, NeighbourState};
+use rtnetlink::packet_route::link::{InfoData, InfoVxlan, LinkAttribute, LinkInfo, LinkMessage};
+use rtnetlink::packet_route::neighbour::{NeighbourAttribute, NeighbourFlags, NeighbourState};
 use rtnetlink::{Handle, LinkUnspec, LinkVxlan};
 
-use super::check;
-use super::links::{delete, hardware_address, index_of};
-use crate::{Cidr, NodeNetwork, Result, short_hash};
+use super::links::{self, hardware_address};
+use super::{check, kernel, programs};
+use crate::paths::VXLAN_PORT;
+use crate::{Address, Cidr, Peer, Result, VxlanEnd, short_hash};
 
-/// Linux's default port, from before the official one was assigned. Firewall rules of clouds for pod networks usually allow it.
-const PORT: u16 = 8472;
-const OVERHEAD_BYTES: u32 = 50;
+/// The outer IPv4, UDP and VXLAN headers, and the inner Ethernet header.
+pub const OVERHEAD_BYTES: u32 = 50;
+
+/// The end that all nodes of a cluster have by default.
+pub fn cluster_end(cluster_id: &str) -> VxlanEnd {
+    let id = u32::from_str_radix(&short_hash(cluster_id, 6), 16).unwrap_or(0);
+    VxlanEnd { id: id.max(1) }
+}
+
+/// The IPv6 address that stands for the far end of a tunnel in routes.
+pub fn ipv6_gateway(pods: Cidr) -> Ipv6Addr {
+    Ipv6Addr::from_number(0xfe80 << 112 | pods.network().number())
+}
 
 /// This node's VXLAN interface, which serves all peers.
 #[derive(Debug, Clone)]
-pub struct Tunnel {
+pub struct Vxlan {
     name: String,
-    /// The same on all nodes of the cluster.
-    id: u32,
-    mtu: u32,
+    pub end: VxlanEnd,
 }
 
-impl Tunnel {
-    /// Does not touch the kernel.
-    pub fn new(cluster_id: &str, node_hash: &str, mtu: u32) -> Self {
-        let id = u32::from_str_radix(&short_hash(cluster_id, 6), 16).unwrap_or(0);
-        Self {
-            name: format!("ktv{node_hash}"),
-            id: id.max(1),
-            mtu: mtu.saturating_sub(OVERHEAD_BYTES),
+impl Vxlan {
+    /// Adopts the interface or creates it, which fails if the kernel has no VXLAN. A machine can have only one interface with
+    /// an ID, so the interface exists even while it is unused, and further nodes of the machine get IDs of their own.
+    pub async fn open(handle: &Handle, name: &str, cluster_end: VxlanEnd) -> Result<Self> {
+        for end in [cluster_end, self::cluster_end(name)] {
+            create(handle, name, end).await?;
+            let found = links::find(handle, name).await?;
+            let id = found.iter().flat_map(settings).find_map(|it| match it {
+                InfoVxlan::Id(id) => Some(*id),
+                _ => None,
+            });
+            if let Some(id) = id {
+                let (name, end) = (name.to_owned(), VxlanEnd { id });
+                return Ok(Self { name, end });
+            }
         }
+        let reason = "other interfaces have its VXLAN IDs";
+        Err(kernel(format!("create tunnel {name}"), &reason))
     }
 
-    /// Creates the interface with its address and brings it up. Returns its index.
-    pub async fn ensure(&self, handle: &Handle, network: &NodeNetwork) -> Result<u32> {
-        let (name, own) = (&self.name, network.pod_cidr.network());
-        let link = LinkVxlan::new(name, self.id)
-            .port(PORT)
-            .learning(false)
-            .address(hardware_address(own))
-            .mtu(self.mtu)
-            .build();
-        let added = handle.link().add(link).execute().await;
-        check(added, &[Errno::EEXIST], format!("create tunnel {name}"))?;
-        let index = index_of(handle, name).await?.unwrap_or(0);
-        let address = handle.address().add(index, IpAddr::V4(own), 32);
-        let added = address.execute().await;
-        check(added, &[Errno::EEXIST], format!("address of {name}"))?;
-        let up = LinkUnspec::new_with_index(index).up().build();
-        let up = handle.link().set(up).execute().await;
-        check(up, &[], format!("set {name} up"))?;
-        Ok(index)
-    }
-
-    /// Adds the neighbour and forwarding entries of a peer. Returns the gateway address for its pods.
-    pub async fn add_peer(
+    /// Gives the interface its addresses and brings it up. Returns its index. Peers accept only packets from the node's
+    /// address, so that is the `source`, unless a router translates to it.
+    pub async fn ensure(
         &self,
         handle: &Handle,
-        index: u32,
-        peer: (Cidr, Ipv4Addr),
-    ) -> Result<Ipv4Addr> {
-        let (pods, node) = peer;
-        let (address, hardware) = (pods.network(), hardware_address(pods.network()));
-        let what = || format!("the tunnel to {node}");
-        let neighbour = handle
-            .neighbours()
-            .add(index, IpAddr::V4(address))
-            .link_layer_address(&hardware)
-            .state(NeighbourState::Permanent);
-        check(neighbour.replace().execute().await, &[], what())?;
-        let fdb_entry = handle
-            .neighbours()
-            .add_bridge(index, &hardware)
-            .destination(IpAddr::V4(node))
-            .flags(NeighbourFlags::Own);
-        check(fdb_entry.replace().execute().await, &[], what())?;
-        Ok(address)
+        pod_cidr: Cidr,
+        source: Option<Ipv4Addr>,
+        mtu: u32,
+    ) -> Result<u32> {
+        let name = &self.name;
+        create(handle, name, self.end).await?;
+        let link = links::get(handle, name).await?;
+        let hardware = hardware_address(pod_cidr.network());
+        if !link
+            .attributes
+            .contains(&LinkAttribute::Address(hardware.clone()))
+        {
+            let change = LinkUnspec::new_with_name(name).address(hardware).build();
+            let changed = handle.link().set(change).execute().await;
+            check(changed, &[], format!("hardware address of {name}"))?;
+        }
+        let current = settings(&link).find_map(|it| match it {
+            InfoVxlan::Local(address) => Some(*address),
+            _ => None,
+        });
+        if current != source {
+            let source = source.unwrap_or(Ipv4Addr::UNSPECIFIED);
+            let change = LinkVxlan::new(name, self.end.id).local(source).build();
+            let changed = handle.link().change(change).execute().await;
+            check(changed, &[], format!("source address of {name}"))?;
+            // The interface caches the route to each peer together with the source address.
+            programs::set_sysctl("net/ipv4/route/flush", "1")?;
+        }
+        links::raise_tunnel(handle, name, pod_cidr, mtu).await
     }
 
-    pub async fn remove(&self, handle: &Handle) -> Result<()> {
-        delete(handle, &self.name).await
+    /// Takes the interface down, which closes its port.
+    pub async fn suspend(&self, handle: &Handle) -> Result<()> {
+        let down = LinkUnspec::new_with_name(&self.name).down().build();
+        let changed = handle.link().set(down).execute().await;
+        check(changed, &[Errno::ENODEV], format!("set {} down", self.name))
     }
+}
+
+/// Adds the forwarding entry of a peer, and the neighbour entry of `gateway`, which stands for the peer in routes.
+pub async fn add_peer(
+    handle: &Handle,
+    index: u32,
+    peer: &Peer,
+    end: VxlanEnd,
+    gateway: IpAddr,
+) -> Result<()> {
+    let hardware = hardware_address(peer.pod_cidr.network());
+    let what = || format!("the tunnel to {}", peer.node_ip);
+    let neighbour = handle
+        .neighbours()
+        .add(index, gateway)
+        .link_layer_address(&hardware)
+        .state(NeighbourState::Permanent);
+    check(neighbour.replace().execute().await, &[], what())?;
+    let mut fdb_entry = handle
+        .neighbours()
+        .add_bridge(index, &hardware)
+        .destination(IpAddr::V4(peer.node_ip))
+        .flags(NeighbourFlags::Own);
+    let id = NeighbourAttribute::Vni(end.id);
+    fdb_entry.message_mut().attributes.push(id);
+    check(fdb_entry.replace().execute().await, &[], what())
+}
+
+/// Does nothing if the name or the ID is taken.
+async fn create(handle: &Handle, name: &str, end: VxlanEnd) -> Result<()> {
+    let link = LinkVxlan::new(name, end.id)
+        .port(VXLAN_PORT)
+        .learning(false)
+        // udev would replace a random hardware address, possibly after the real one has been set.
+        .address(hardware_address(Ipv4Addr::from(end.id)))
+        .build();
+    let added = handle.link().add(link).execute().await;
+    check(added, &[Errno::EEXIST], format!("create tunnel {name}"))
+}
+
+fn settings(link: &LinkMessage) -> impl Iterator<Item = &InfoVxlan> {
+    let infos = link.attributes.iter().flat_map(|it| match it {
+        LinkAttribute::LinkInfo(infos) => infos.as_slice(),
+        _ => &[],
+    });
+    infos.flat_map(|it| match it {
+        LinkInfo::Data(InfoData::Vxlan(settings)) => settings.as_slice(),
+        _ => &[],
+    })
 }

@@ -2,6 +2,9 @@
 
 #![expect(clippy::unwrap_used, reason = "helpers of tests are tests too")]
 
+mod cluster;
+mod paths;
+
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -89,6 +92,7 @@ fn network(own: u8, node_ip: [u8; 4], other: u8, other_ip: [u8; 4]) -> NodeNetwo
             pod_cidr: cidr(other),
             node_ip: other_ip.into(),
             ipv6: None,
+            announcement: None,
         }],
         ipv6: None,
     }
@@ -292,7 +296,7 @@ fn flushed_rules_are_restored() {
         // As Debian's firewall does when it is loaded.
         must("nft", "flush ruleset");
         executor.block_on(node.configure(alone())).unwrap();
-        for family in ["ip", "bridge"] {
+        for family in ["ip", "inet", "bridge"] {
             must("nft", &format!("list table {family} {}", table()));
         }
     };

@@ -1,0 +1,303 @@
+//! firewalld rejects what its zones do not allow, whatever other tables accept. So the node's links join the zone `trusted`,
+//! and the tunnels' ports are opened in the zones of the uplinks.
+//!
+//! Each entry is made in the running and in the permanent configuration, so that firewalld never has to be reloaded, and a
+//! reload changes nothing. Entries cannot be marked as ours, so a file records them; those that were there before are left alone.
+
+use std::collections::BTreeSet;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::firewall::Openings;
+use super::kernel;
+use super::programs::{require, run};
+use crate::Result;
+
+const PROGRAM: &str = "firewall-cmd";
+/// Edits the permanent configuration while firewalld is stopped.
+const OFFLINE_PROGRAM: &str = "firewall-offline-cmd";
+const TRUSTED: &str = "trusted";
+const RECORD_FILE: &str = "firewalld.json";
+const RECORD_VERSION: u32 = 1;
+/// How often unchanged entries are made again, in case somebody has removed them. Each call starts a Python interpreter.
+const RECHECK_PERIOD: Duration = Duration::from_secs(600);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Kind {
+    Interface,
+    Source,
+    Port,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+struct Entry {
+    zone: String,
+    kind: Kind,
+    value: String,
+}
+
+impl Entry {
+    /// The arguments that `add`, `remove` or `query` the entry.
+    fn arguments(&self, verb: &str) -> [String; 2] {
+        let kind = match self.kind {
+            Kind::Interface => "interface",
+            Kind::Source => "source",
+            Kind::Port => "port",
+        };
+        [
+            format!("--zone={}", self.zone),
+            format!("--{verb}-{kind}={}", self.value),
+        ]
+    }
+
+    async fn is_permanent(&self) -> Result<bool> {
+        let [zone, query] = self.arguments("query");
+        let outcome = run(PROGRAM, &["--permanent", &zone, &query]).await?;
+        Ok(outcome.is_some_and(|it| it.is_success))
+    }
+
+    async fn add(&self) -> Result<()> {
+        let [zone, add] = self.arguments("add");
+        require(PROGRAM, &[&zone, &add]).await?;
+        require(PROGRAM, &["--permanent", &zone, &add])
+            .await
+            .map(drop)
+    }
+
+    async fn remove(&self) -> Result<()> {
+        let [zone, remove] = self.arguments("remove");
+        require(PROGRAM, &["--permanent", &zone, &remove]).await?;
+        // For the running configuration, an interface or source that is already gone is an error.
+        run(PROGRAM, &[&zone, &remove]).await.map(drop)
+    }
+}
+
+/// The entries that this node has added.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Record {
+    version: u32,
+    entries: BTreeSet<Entry>,
+}
+
+#[derive(Default)]
+pub struct Firewalld {
+    /// `None` for a node without a data directory, which remembers its entries only while it runs.
+    file: Option<PathBuf>,
+    added: BTreeSet<Entry>,
+    /// The last success: what was opened, the handle of firewalld's table, and when.
+    opened: Option<(Openings, u64, Instant)>,
+}
+
+impl Firewalld {
+    pub fn new(data_dir: &Path) -> Self {
+        Self {
+            file: Some(data_dir.join(RECORD_FILE)),
+            ..Self::default()
+        }
+    }
+
+    /// Adds the entries for `openings`, and removes earlier ones that are no longer needed.
+    pub async fn open(&mut self, openings: &Openings, handle: u64) -> Result<()> {
+        if self.opened.as_ref().is_some_and(|(opened, table, at)| {
+            opened == openings && *table == handle && at.elapsed() < RECHECK_PERIOD
+        }) {
+            return Ok(());
+        }
+        self.opened = None;
+        self.load()?;
+        let desired = entries(openings, &zones(openings).await?);
+        // One entry that is refused, such as a source that belongs to another zone, must not keep out the others.
+        let mut outcome = Ok(());
+        for entry in &desired {
+            outcome = outcome.and(self.add(entry).await);
+        }
+        for entry in &(&self.added - &desired) {
+            entry.remove().await?;
+            self.added.remove(entry);
+            self.save()?;
+        }
+        outcome?;
+        self.opened = Some((openings.clone(), handle, Instant::now()));
+        Ok(())
+    }
+
+    async fn add(&mut self, entry: &Entry) -> Result<()> {
+        if !self.added.contains(entry) {
+            // The names of interfaces are this node's own.
+            if entry.kind != Kind::Interface && entry.is_permanent().await? {
+                let [zone, add] = entry.arguments("add");
+                return require(PROGRAM, &[&zone, &add]).await.map(drop);
+            }
+            // Recorded first, so that a crash leaves nothing behind that a purge would miss.
+            self.added.insert(entry.clone());
+            self.save()?;
+        }
+        entry.add().await
+    }
+
+    pub async fn remove(&mut self, is_running: bool) -> Result<()> {
+        self.opened = None;
+        self.load()?;
+        for entry in self.added.clone() {
+            if is_running {
+                entry.remove().await?;
+            } else {
+                let [zone, remove] = entry.arguments("remove");
+                // The program is missing if firewalld has been uninstalled.
+                let outcome = run(OFFLINE_PROGRAM, &[&zone, &remove]).await?;
+                if let Some(failed) = outcome.filter(|it| !it.is_success) {
+                    tracing::warn!(
+                        reason = failed.complaint,
+                        ?entry,
+                        "failed to remove an entry of firewalld"
+                    );
+                }
+            }
+            self.added.remove(&entry);
+            self.save()?;
+        }
+        Ok(())
+    }
+
+    fn load(&mut self) -> Result<()> {
+        let Some(file) = &self.file else {
+            return Ok(());
+        };
+        let failed =
+            |reason: &dyn std::fmt::Display| kernel(format!("read {}", file.display()), reason);
+        let record: Record = match std::fs::read(file) {
+            Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(&error))?,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            Err(error) => return Err(failed(&error)),
+        };
+        if record.version != RECORD_VERSION {
+            return Err(failed(&"a newer version of Kontiki has written it"));
+        }
+        self.added = record.entries;
+        Ok(())
+    }
+
+    fn save(&self) -> Result<()> {
+        let Some(file) = &self.file else {
+            return Ok(());
+        };
+        let record = Record {
+            version: RECORD_VERSION,
+            entries: self.added.clone(),
+        };
+        let write = || {
+            if record.entries.is_empty() {
+                return std::fs::remove_file(file);
+            }
+            let temporary = file.with_extension("tmp");
+            let mut written = std::fs::File::create(&temporary)?;
+            written.write_all(&serde_json::to_vec(&record)?)?;
+            written.sync_all()?;
+            std::fs::rename(temporary, file)
+        };
+        write().map_err(|error| kernel(format!("write {}", file.display()), &error))
+    }
+}
+
+/// The zones in which the tunnels' packets arrive.
+async fn zones(openings: &Openings) -> Result<BTreeSet<String>> {
+    let mut zones = BTreeSet::new();
+    if openings.udp_ports.is_empty() {
+        return Ok(zones);
+    }
+    let mut needs_default = openings.uplinks.is_empty();
+    for link in &openings.uplinks {
+        let outcome = run(PROGRAM, &[&format!("--get-zone-of-interface={link}")]).await?;
+        match outcome.filter(|it| it.is_success) {
+            Some(zone) => drop(zones.insert(zone.stdout.trim().to_owned())),
+            None => needs_default = true,
+        }
+    }
+    if needs_default {
+        let zone = require(PROGRAM, &["--get-default-zone"]).await?;
+        zones.insert(zone.trim().to_owned());
+    }
+    Ok(zones)
+}
+
+fn entries(openings: &Openings, uplink_zones: &BTreeSet<String>) -> BTreeSet<Entry> {
+    let entry = |zone: &str, kind, value: String| Entry {
+        zone: zone.to_owned(),
+        kind,
+        value,
+    };
+    let has_bridge = openings.ipv4.is_none_or(|pods| pods.gateway.is_some());
+    let links = openings
+        .tunnels
+        .iter()
+        .chain(has_bridge.then_some(&openings.bridge));
+    let trust = |link: &String| entry(TRUSTED, Kind::Interface, link.clone());
+    let mut entries: BTreeSet<Entry> = links.map(trust).collect();
+    if openings.has_other_links {
+        let ipv4 = openings.ipv4.map(|it| it.cluster_cidr.to_string());
+        let ipv6 = openings.ipv6.map(|it| it.cluster_cidr.to_string());
+        let sources = ipv4.into_iter().chain(ipv6);
+        entries.extend(sources.map(|cidr| entry(TRUSTED, Kind::Source, cidr)));
+    }
+    for zone in uplink_zones {
+        let open = |port| entry(zone, Kind::Port, format!("{port}/udp"));
+        entries.extend(openings.udp_ports.iter().map(open));
+    }
+    entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::linux::forwarding::Pods;
+
+    const RECORD: &str = r#"{"version":1,"entries":[{"zone":"public","kind":"port","value":"8472/udp"},{"zone":"trusted","kind":"interface","value":"ktk1"},{"zone":"trusted","kind":"interface","value":"ktv1"}]}"#;
+
+    fn openings(has_other_links: bool) -> Openings {
+        Openings {
+            bridge: "ktk1".into(),
+            tunnels: vec!["ktv1".into()],
+            udp_ports: vec![8472],
+            has_other_links,
+            ipv4: Some(Pods {
+                cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+                gateway: Some([10, 244, 1, 1].into()),
+            }),
+            ..Openings::default()
+        }
+    }
+
+    #[test]
+    fn the_cluster_cidr_is_trusted_only_with_direct_routes() {
+        let zones = BTreeSet::from(["public".to_owned()]);
+        let more = &entries(&openings(true), &zones) - &entries(&openings(false), &zones);
+        let more: Vec<_> = more.iter().map(|entry| entry.arguments("add")).collect();
+        assert_eq!(more, [["--zone=trusted", "--add-source=10.244.0.0/16"]]);
+    }
+
+    #[test]
+    fn the_record_keeps_its_format_and_may_be_absent() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join(RECORD_FILE);
+        let mut first = Firewalld::new(dir.path());
+        first.load().unwrap();
+        assert!(first.added.is_empty());
+        first.added = entries(&openings(false), &BTreeSet::from(["public".to_owned()]));
+        first.save().unwrap();
+        assert_eq!(std::fs::read_to_string(&file).unwrap(), RECORD);
+
+        let mut second = Firewalld::new(dir.path());
+        second.load().unwrap();
+        assert_eq!(second.added, first.added);
+        std::fs::write(&file, RECORD.replace(":1,", ":2,")).unwrap();
+        assert!(second.load().is_err());
+        second.added.clear();
+        second.save().unwrap();
+        assert!(!file.exists());
+    }
+}
