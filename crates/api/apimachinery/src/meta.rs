@@ -18,6 +18,9 @@ pub use crate::json::object_mut;
 /// to trust, and on a Node the CAs that the node currently uses.
 pub const AUTHORITIES_ANNOTATION: &str = "kontiki.io/authorities";
 
+/// Annotation of a Node that tells other nodes how to reach its pods: its backend, its VXLAN ID and its WireGuard key.
+pub const POD_NETWORK_ANNOTATION: &str = "kontiki.io/pod-network";
+
 pub const NAME_DESCRIPTION: &str = "Name must be unique within a namespace. Is required when creating \
 resources, although some resources may allow a client to request the generation of an appropriate name \
 automatically. Name is primarily intended for creation idempotence and configuration definition. Cannot be updated. \

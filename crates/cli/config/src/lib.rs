@@ -160,6 +160,10 @@ pub struct AgentConfig {
     pub shutdown_grace_period: u64,
     /// Directory of static pod manifests; defaults to `static-pods` in the data directory.
     pub static_pod_path: Option<PathBuf>,
+    /// How pods reach those on other machines: `vxlan` (the default), `routes` or `wireguard`.
+    pub pod_network: Option<String>,
+    /// The MTU of pods. By default it follows the machine's links, less what a tunnel takes.
+    pub mtu: Option<u32>,
     /// Directory of CNI configuration. If set, CNI plugins connect pods instead of the built-in bridge and routes.
     pub cni_config_dir: Option<PathBuf>,
     /// Directory of the CNI plugin binaries.
@@ -235,6 +239,8 @@ impl Default for AgentConfig {
             allowed_unsafe_sysctls: Vec::new(),
             shutdown_grace_period: 30,
             static_pod_path: None,
+            pod_network: None,
+            mtu: None,
             cni_config_dir: None,
             cni_bin_dir: PathBuf::from("/opt/cni/bin"),
             localhost_ports: false,

@@ -7,6 +7,7 @@
 //! Not here: deciding that a node is lost (`kontiki-controllers`) or where a pod runs (the scheduler), and TLS (the listener
 //! verifies certificates and passes them on as `PeerCert`).
 
+mod announcement;
 mod assignment;
 mod dispatcher;
 mod heartbeats;

@@ -72,11 +72,13 @@ impl Components {
     pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
         let pod_network: Arc<dyn PodNetwork> = match &config.network {
             NetworkConfig::Linux {
+                backend,
                 mtu,
                 plugins,
                 localhost,
             } => {
                 let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone());
+                let network = network.with_backend(*backend).with_data_dir(&node.data_dir);
                 Arc::new(if *localhost {
                     network.with_localhost()
                 } else {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_failover::ReplicaPicker;
+use kontiki_network::Backend;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::Runtime;
 use parking_lot::RwLock;
@@ -102,7 +103,9 @@ impl Identity {
 pub enum NetworkConfig {
     /// Bridge, routes and nftables of this machine.
     Linux {
-        mtu: u32,
+        backend: Backend,
+        /// The MTU of pods; it follows the machine's links if absent.
+        mtu: Option<u32>,
         /// CNI plugins to use instead of the built-in bridge and routes.
         plugins: Option<Cni>,
         /// Whether the ports of Services are open at 127.0.0.1 too.

@@ -78,6 +78,7 @@ impl Agent {
         )
         .await?;
         let agent = Components::from_config(&config, node);
+        agent.network.pod_network.prepare().await;
         let pods = PodManager::new(Arc::clone(&agent.workers));
         let network_changed = Arc::new(Notify::new());
         let static_pods = static_pods::watch(

@@ -137,7 +137,7 @@ impl StatusReporter {
         json!({
             "apiVersion": "v1",
             "kind": "Node",
-            "metadata": { "name": self.node.name, "labels": labels },
+            "metadata": { "name": self.node.name, "labels": labels, "annotations": self.network.annotations() },
             "spec": {},
             "status": self.status(config, health, now_ms),
         })

@@ -1,6 +1,7 @@
 //! `kontiki agent`: one node, or many simulated ones (`hollow`).
 
 mod hollow;
+mod pod_network;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -26,8 +27,6 @@ use tokio::sync::watch;
 use crate::daemon::{self, JoinArgs};
 use crate::preflight;
 
-/// The MTU of pod interfaces.
-const MTU: u32 = 1500;
 /// The version that each node reports.
 const VERSION: &str = concat!("v", env!("CARGO_PKG_VERSION"));
 
@@ -48,6 +47,12 @@ pub struct Args {
     /// Address at which other nodes reach this one [default: detected]
     #[arg(long)]
     node_address: Option<Ipv4Addr>,
+    /// How pods reach those on other machines: vxlan, routes or wireguard [default: vxlan]
+    #[arg(long, value_name = "BACKEND")]
+    pod_network: Option<String>,
+    /// MTU of pods [default: that of the machine's link, less what a tunnel takes]
+    #[arg(long)]
+    mtu: Option<u32>,
     /// Node label; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
@@ -94,6 +99,7 @@ pub async fn run(args: Args) -> Result<()> {
             .await
             .context("failed to clean up this node");
     }
+    pod_network::check(&config)?;
     let mut learned = Vec::new();
     if let Some(join) = config.join.clone() {
         learned = kontiki_join::node(&config, &join).await?;
@@ -163,6 +169,8 @@ fn merge(args: Args) -> Result<AgentConfig> {
         config.labels = args.labels;
     }
     config.node_address = args.node_address.or(config.node_address);
+    config.pod_network = args.pod_network.or(config.pod_network);
+    config.mtu = args.mtu.or(config.mtu);
     config.join = args.join.config().or(config.join);
     if config.node_name.is_empty() {
         config.node_name = kontiki_config::host_name();
@@ -188,7 +196,8 @@ fn node(config: &AgentConfig) -> Result<Node> {
         tls: renewal::node_tls(credentials).into(),
         runtime: Arc::new(Docker::new(&config.docker_host)),
         network: NetworkConfig::Linux {
-            mtu: MTU,
+            backend: pod_network::backend(config)?,
+            mtu: config.mtu,
             plugins: plugins(config),
             localhost: config.localhost_ports,
         },

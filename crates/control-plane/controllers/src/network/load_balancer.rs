@@ -26,7 +26,7 @@ const MAX_ADDRESSES: usize = 8;
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// The ports of SSH, of traffic between replicas, and of the tunnels between nodes.
-const MACHINE_PORTS: [(&str, i32); 3] = [("TCP", 22), ("TCP", 6444), ("UDP", 8472)];
+const MACHINE_PORTS: [(&str, i32); 4] = [("TCP", 22), ("TCP", 6444), ("UDP", 8472), ("UDP", 8473)];
 /// The ports of the nodes' proxies. They are reserved while an Ingress or a Gateway uses the proxies.
 const PROXY_PORTS: [(&str, i32); 2] = [("TCP", 80), ("TCP", 443)];
 

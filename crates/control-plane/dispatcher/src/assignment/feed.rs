@@ -153,7 +153,7 @@ fn route_json(node: &Object) -> Bytes {
         let route = json!({
             "apiVersion": "v1",
             "kind": "Node",
-            "metadata": {"name": take("/metadata/name"), "uid": take("/metadata/uid")},
+            "metadata": {"name": take("/metadata/name"), "uid": take("/metadata/uid"), "annotations": crate::announcement::for_peers(&value)},
             "spec": {"podCIDR": take("/spec/podCIDR"), "podCIDRs": take("/spec/podCIDRs")},
             "status": {"addresses": take("/status/addresses")},
         });

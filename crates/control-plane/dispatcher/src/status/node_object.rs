@@ -20,6 +20,7 @@ use kontiki_state::{Object, Op, OpResult};
 use serde_json::{Map, Value, json};
 use tonic::Status;
 
+use crate::announcement::Announcement;
 use crate::session::machine;
 use crate::status::pod::merged_conditions;
 use crate::status::writer::NodeWriter;
@@ -34,6 +35,7 @@ pub(crate) async fn register(
     let sent: Node = serde_json::from_slice(&hello.node_json).map_err(|error| {
         Status::invalid_argument(format!("node_json is not a valid v1.Node: {error}"))
     })?;
+    let announcement = Announcement::of(&sent);
     let labels = sent.metadata.labels.unwrap_or_default().into_iter();
     let labels: Map<String, Value> = labels
         .filter(|(name, _)| may_set_label(name))
@@ -43,8 +45,18 @@ pub(crate) async fn register(
     for _ in 0..limits::UPDATE_RETRIES {
         let mut agent = writer.component();
         let ops = match agent.snapshot().find(resources::NODES, "", node) {
-            None => create_node(&mut agent, node, &labels, machine, &status).await,
-            Some(stored) => update_node(&mut agent, &stored, &labels, machine, &status).await,
+            None => create_node(&mut agent, node, &labels, machine, &announcement, &status).await,
+            Some(stored) => {
+                update_node(
+                    &mut agent,
+                    &stored,
+                    &labels,
+                    machine,
+                    Some(&announcement),
+                    &status,
+                )
+                .await
+            }
         };
         // The agent retries. `Unavailable` would mean that this replica cannot serve, and turn away all queued agents.
         let ops = ops.map_err(|ApiStatus { message, .. }| {
@@ -76,7 +88,7 @@ pub(crate) async fn status_ops(
     };
     let status: NodeStatus = serde_json::from_slice(status_json)
         .map_err(|error| ApiStatus::bad_request(format!("malformed node status: {error}")))?;
-    update_node(agent, &stored, &Map::new(), None, &json!(status)).await
+    update_node(agent, &stored, &Map::new(), None, None, &json!(status)).await
 }
 
 async fn create_node(
@@ -84,10 +96,12 @@ async fn create_node(
     name: &str,
     labels: &Map<String, Value>,
     machine: Option<&str>,
+    announcement: &Announcement,
     status: &Value,
 ) -> Result<Vec<Op>, ApiStatus> {
     let mut new = json!({"metadata": {"name": name, "labels": labels}, "spec": {}});
     set_machine_annotation(&mut new, machine);
+    announcement.apply(&mut new);
     new["status"] = merged_status(&Value::Null, status, &agent.registry.timestamp());
     agent.create(&node::KIND, new, Ownership::AllFields).await
 }
@@ -97,6 +111,7 @@ async fn update_node(
     old: &Object,
     labels: &Map<String, Value>,
     machine: Option<&str>,
+    announcement: Option<&Announcement>,
     status: &Value,
 ) -> Result<Vec<Op>, ApiStatus> {
     let before = old.value();
@@ -110,6 +125,9 @@ async fn update_node(
         }
     }
     set_machine_annotation(&mut new, machine);
+    if let Some(announcement) = announcement {
+        announcement.apply(&mut new);
+    }
     let now = agent.registry.timestamp();
     new["status"] = merged_status(&before["status"], status, &now);
     if equal_except_heartbeat(&new, &before) {

@@ -334,6 +334,7 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
                 pod_cidr,
                 node_ip,
                 ipv6: ipv6.zip(internal_ip(&object)),
+                announcement: network.announcements.of(&object),
             });
         }
     }

@@ -19,7 +19,7 @@ use tokio::sync::oneshot;
 use super::{check, kernel, links, programs, routes};
 use crate::Result;
 
-const POD_LINK: &str = "eth0";
+pub const POD_LINK: &str = "eth0";
 
 /// Timeout for connecting to a port in a pod. On loopback, the answer is normally immediate.
 const DIAL: Duration = Duration::from_secs(10);
@@ -187,7 +187,7 @@ fn enter(pid: u32) -> Result<File> {
 }
 
 /// Runs `work` on a thread in the network namespace of a process. It also gets the host's namespace.
-async fn within<T, W, F>(pid: u32, work: W) -> Result<T>
+pub async fn within<T, W, F>(pid: u32, work: W) -> Result<T>
 where
     T: Send + 'static,
     W: FnOnce(Handle, File) -> F + Send + 'static,
