@@ -1,35 +1,48 @@
-//! The DNS server of the node. Pods send queries to the cluster's DNS address, which the node translates to the address of its
-//! bridge.
+//! The DNS server of the node. Pods send queries to the cluster's DNS address, which the node translates to a free port at the address
+//! of its bridge. Port 53 is never used, because a server that binds it at all addresses, as most do, could not start then.
 //!
 //! Each node answers its own pods from the Services that it already knows, so no DNS pod is needed. Only queries for external
 //! names leave the node, to the machine's resolvers.
 
+mod cache;
+mod exchange;
+mod message;
 pub mod names;
+mod resolver;
+mod source;
 mod upstream;
 mod wire;
 
-use std::net::{Ipv4Addr, SocketAddrV4};
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::task::{TaskKind, spawn};
-use simple_dns::{QTYPE, RCODE, TYPE};
+use simple_dns::{QTYPE, TYPE};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 
+use self::exchange::Transport;
+use self::message::{Message, flag, rcode};
 use self::names::{Answer, Zone};
-use self::upstream::Upstream;
-use self::wire::{Query, Question, Reply};
+use self::upstream::{Source, Upstream};
+use self::wire::{Received, Reply, Request};
 
-const PORT: u16 = 53;
 const CONNECTIONS: usize = 256;
+/// The maximum number of queries of one connection that are resolved at the same time.
+const PIPELINE: usize = 8;
 /// Timeout between two queries on a connection, and for writing a response.
 const IDLE: Duration = Duration::from_secs(10);
 /// The maximum length of a CNAME chain.
 const ALIASES: usize = 8;
+/// How many free TCP ports are tried to find one that is also free for UDP.
+const PORT_ATTEMPTS: usize = 32;
 
 /// A running server, which stops when it is dropped.
 pub struct Server {
@@ -44,41 +57,47 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts a server at an address, on port 53 unless that is already in use.
+    /// Starts a server on a free port of `ip`. `service` is the cluster's DNS address.
     pub async fn start(
         ip: Ipv4Addr,
         zone: Zone,
         service: Ipv4Addr,
         resolv_conf: &Path,
-    ) -> std::io::Result<Self> {
-        let (datagrams, streams) = match listen(ip, PORT).await {
-            Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => listen(ip, 0).await?,
-            other => other?,
-        };
+    ) -> io::Result<Self> {
+        Self::with_source(ip, zone, source::file(resolv_conf.to_owned(), service)).await
+    }
+
+    async fn with_source(ip: Ipv4Addr, zone: Zone, source: Source) -> io::Result<Self> {
+        let (datagrams, streams) = listen(ip).await?;
         let address = SocketAddrV4::new(ip, streams.local_addr()?.port());
-        let upstream = Upstream::new(resolv_conf.to_owned(), [ip, service]);
-        let resolver = Arc::new(Resolver { zone, upstream });
+        let upstream = Upstream::new(source);
+        let responder = Arc::new(Responder { zone, upstream });
         let tasks = [
             spawn(
                 TaskKind::Listener,
-                serve_datagrams(datagrams, Arc::clone(&resolver)),
+                serve_datagrams(datagrams, Arc::clone(&responder)),
             ),
-            spawn(TaskKind::Listener, serve_streams(streams, resolver)),
+            spawn(TaskKind::Listener, serve_streams(streams, responder)),
         ];
         Ok(Self { address, tasks })
     }
 }
 
-/// Binds UDP and TCP on the same port.
-async fn listen(ip: Ipv4Addr, port: u16) -> std::io::Result<(UdpSocket, TcpListener)> {
-    let streams = TcpListener::bind((ip, port)).await?;
-    let port = streams.local_addr()?.port();
-    Ok((UdpSocket::bind((ip, port)).await?, streams))
+/// Binds UDP and TCP on the same free port.
+async fn listen(ip: Ipv4Addr) -> io::Result<(UdpSocket, TcpListener)> {
+    for _ in 0..PORT_ATTEMPTS {
+        let streams = TcpListener::bind((ip, 0)).await?;
+        match UdpSocket::bind(streams.local_addr()?).await {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            datagrams => return Ok((datagrams?, streams)),
+        }
+    }
+    Err(io::ErrorKind::AddrInUse.into())
 }
 
-async fn serve_datagrams(socket: UdpSocket, resolver: Arc<Resolver>) {
+async fn serve_datagrams(socket: UdpSocket, responder: Arc<Responder>) {
     let socket = Arc::new(socket);
-    let mut buffer = vec![0; usize::from(wire::PAYLOAD_BYTES)];
+    let mut buffer = vec![0; usize::from(message::PAYLOAD_BYTES)];
     loop {
         let (length, client) = match socket.recv_from(&mut buffer).await {
             Ok(received) => received,
@@ -88,30 +107,35 @@ async fn serve_datagrams(socket: UdpSocket, resolver: Arc<Resolver>) {
                 continue;
             }
         };
-        let Some(question) = Question::read(&buffer[..length]) else {
-            continue;
-        };
-        let (socket, resolver) = (Arc::clone(&socket), Arc::clone(&resolver));
-        let send = async move |question: Question, reply: Reply| {
-            let max_size = question.max_size();
-            if let Some(bytes) = reply.encode(&question, max_size)
-                && let Err(error) = socket.send_to(&bytes, client).await
-            {
-                tracing::debug!(%error, "a DNS client disconnected");
+        let request = match Received::read(&buffer[..length]) {
+            Some(Received::Request(request)) => request,
+            Some(Received::Rejected(response)) => {
+                send(&socket, response, client).await;
+                continue;
             }
+            None => continue,
         };
-        match resolver.answer_locally(&question) {
-            Some(reply) => send(question, reply).await,
-            // `Upstream` limits the number of concurrent queries.
-            None => drop(spawn(TaskKind::Request, async move {
-                let reply = resolver.resolve(&question).await;
-                send(question, reply).await;
-            })),
+        let max_bytes = request.message.max_datagram();
+        if let Some(response) = responder.answer_locally(&request) {
+            send(&socket, response.fit(max_bytes), client).await;
+            continue;
         }
+        let (socket, responder) = (Arc::clone(&socket), Arc::clone(&responder));
+        // `Upstream` limits the number of concurrent queries.
+        drop(spawn(TaskKind::Request, async move {
+            let response = responder.resolve(&request, Transport::Udp).await;
+            send(&socket, response.fit(max_bytes), client).await;
+        }));
     }
 }
 
-async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
+async fn send(socket: &UdpSocket, response: Message, client: SocketAddr) {
+    if let Err(error) = socket.send_to(response.bytes(), client).await {
+        tracing::debug!(%error, "a DNS client disconnected");
+    }
+}
+
+async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
@@ -119,10 +143,10 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
         };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let resolver = Arc::clone(&resolver);
+                let responder = Arc::clone(&responder);
                 drop(spawn(TaskKind::Connection, async move {
                     let _slot = slot;
-                    if let Err(error) = serve_stream(stream, &resolver).await {
+                    if let Err(error) = serve_stream(stream, &responder).await {
                         tracing::debug!(%error, "a DNS client disconnected");
                     }
                 }));
@@ -135,36 +159,55 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
     }
 }
 
-async fn serve_stream(mut stream: TcpStream, resolver: &Resolver) -> std::io::Result<()> {
-    while let Ok(next) = tokio::time::timeout(IDLE, wire::read(&mut stream)).await {
-        let question = next?.and_then(|message| Question::read(&message));
-        let Some(question) = question else { break };
-        let reply = match resolver.answer_locally(&question) {
-            Some(reply) => reply,
-            None => resolver.resolve(&question).await,
-        };
-        let Some(bytes) = reply.encode(&question, usize::from(u16::MAX)) else {
-            break;
-        };
-        tokio::time::timeout(IDLE, wire::write(&mut stream, &bytes)).await??;
+/// Answers the queries of a connection in the order in which they finish, so that a slow one holds up no other (RFC 7766).
+async fn serve_stream(stream: TcpStream, responder: &Responder) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let (reader, mut writer) = stream.into_split();
+    let received = futures::stream::unfold(reader, |mut reader| async move {
+        let bytes = timeout(IDLE, wire::read(&mut reader)).await.ok()?.ok()??;
+        Some((Received::read(&bytes)?, reader))
+    });
+    let responses = received.map(|received| responder.answer_over_tcp(received));
+    let mut responses = responses.buffer_unordered(PIPELINE).boxed();
+    while let Some(response) = responses.next().await {
+        timeout(IDLE, wire::write(&mut writer, response.bytes())).await??;
     }
     Ok(())
 }
 
-struct Resolver {
+struct Responder {
     zone: Zone,
     upstream: Upstream,
 }
 
-impl Resolver {
-    /// Answers from the cluster's zone alone. `None` if the query needs the upstream resolvers or follows an alias.
-    fn answer_locally(&self, question: &Question) -> Option<Reply> {
-        let query = match &question.query {
-            Ok(query) => query,
-            Err(code) => return Some(Reply::new(*code)),
+impl Responder {
+    async fn answer_over_tcp(&self, received: Received) -> Message {
+        let request = match received {
+            Received::Request(request) => request,
+            Received::Rejected(response) => return response,
         };
-        let mut reply = Reply::new(RCODE::NoError);
-        match self.zone.answer(query)? {
+        let response = match self.answer_locally(&request) {
+            Some(response) => response,
+            None => self.resolve(&request, Transport::Tcp).await,
+        };
+        response.fit(u16::MAX.into())
+    }
+
+    /// Answers from the cluster's zone alone. `None` if the query needs the upstream resolvers or follows an alias.
+    fn answer_locally(&self, request: &Request) -> Option<Message> {
+        let Request { message, query, .. } = request;
+        let answer = self.zone.answer(query)?;
+        if message.edns_version().is_some_and(|version| version > 0) {
+            return Some(message.empty_response(rcode::BAD_VERSION));
+        }
+        if request.class != message::CLASS_IN {
+            return Some(message.empty_response(rcode::REFUSED));
+        }
+        let mut reply = Reply {
+            flags: flag::AUTHORITATIVE,
+            ..Reply::default()
+        };
+        match answer {
             Answer::Alias(target) if query.kind == QTYPE::TYPE(TYPE::CNAME) => {
                 let alias = names::alias(query.name.clone(), target);
                 reply.answers.push(alias);
@@ -172,16 +215,13 @@ impl Resolver {
             Answer::Alias(_) => return None,
             answer => self.fill(&mut reply, answer),
         }
-        reply.is_authoritative = true;
-        Some(reply)
+        Some(reply.encode(request))
     }
 
     /// Answers a query, following aliases and forwarding external names.
-    async fn resolve(&self, question: &Question) -> Reply {
-        let mut reply = Reply::new(RCODE::NoError);
-        let Ok(mut query) = question.query.clone() else {
-            return reply;
-        };
+    async fn resolve(&self, request: &Request, transport: Transport) -> Message {
+        let mut reply = Reply::default();
+        let mut query = request.query.clone();
         for _ in 0..ALIASES {
             match self.zone.answer(&query) {
                 Some(Answer::Alias(target)) => {
@@ -190,29 +230,25 @@ impl Resolver {
                 }
                 Some(answer) => {
                     self.fill(&mut reply, answer);
-                    return reply;
+                    break;
+                }
+                None if reply.answers.is_empty() => {
+                    let response = self.upstream.ask(&request.message, transport).await;
+                    let failure = || request.message.empty_response(rcode::SERVER_FAILURE);
+                    return response.unwrap_or_else(failure);
                 }
                 None => {
-                    self.forward(&mut reply, &query).await;
-                    return reply;
+                    let target = message::encode_name(query.name.as_bytes());
+                    let forwarded = request.message.with_name(&target);
+                    // The alias is part of the answer even if its target cannot be resolved.
+                    if let Some(response) = self.upstream.ask(&forwarded, transport).await {
+                        reply.append(&response);
+                    }
+                    break;
                 }
             }
         }
-        reply
-    }
-
-    async fn forward(&self, reply: &mut Reply, query: &Query) {
-        match self.upstream.ask(query).await {
-            Some(found) => {
-                reply.code = found.code;
-                reply.answers.extend(found.answers);
-                reply.authorities = found.authorities;
-                reply.additional = found.additional;
-            }
-            // The target of an alias is part of the answer even if the target cannot be resolved.
-            None if !reply.answers.is_empty() => {}
-            None => reply.code = RCODE::ServerFailure,
-        }
+        reply.encode(request)
     }
 
     fn fill(&self, reply: &mut Reply, answer: Answer) {
@@ -225,12 +261,16 @@ impl Resolver {
                 reply.additional = additional;
                 return;
             }
-            Answer::NoName => reply.code = RCODE::NameError,
+            Answer::NoName => reply.code = rcode::NAME_ERROR,
             Answer::NoData | Answer::Alias(_) => {}
         }
         reply.authorities.extend(self.zone.authority());
     }
 }
 
+#[cfg(test)]
+mod forwarding_tests;
+#[cfg(test)]
+mod mock;
 #[cfg(test)]
 mod tests;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use simple_dns::rdata::RData;
-use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, RCODE};
 
 use super::names::Family;
 use super::*;
@@ -15,7 +15,7 @@ use crate::services::{Endpoint, Host, Service, Target};
 const HOME: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
-fn service(name: &str, target: Target, n_hosts: u8) -> Service {
+pub(super) fn service(name: &str, target: Target, n_hosts: u8) -> Service {
     let ips: Vec<Ipv4Addr> = (1..=n_hosts)
         .map(|n| Ipv4Addr::new(10, 244, 1, n))
         .collect();
@@ -37,14 +37,17 @@ async fn server(services: Vec<Service>) -> Server {
 }
 
 async fn with_ipv6(services: Vec<Service>, second: Option<Family<Ipv6Addr>>) -> Server {
+    let (zone, no_resolvers) = (zone(services, second), Path::new(""));
+    Server::start(HOME, zone, DNS, no_resolvers).await.unwrap()
+}
+
+pub(super) fn zone(services: Vec<Service>, second: Option<Family<Ipv6Addr>>) -> Zone {
     let mut catalog = Catalog::default();
     catalog.apply(services.into_iter().map(|it| (it.name.clone(), Some(it))));
     let own = ["10.244.0.0/16", "10.96.0.0/16"].map(|text| text.parse().unwrap());
     let catalog = Arc::new(RwLock::new(catalog));
     let first = Family { own, catalog };
-    let zone = Zone::new("cluster.local", DNS, first, second).unwrap();
-    let no_resolvers = Path::new("/dev/null");
-    Server::start(HOME, zone, DNS, no_resolvers).await.unwrap()
+    Zone::new("cluster.local", DNS, first, second).unwrap()
 }
 
 fn question(name: &str, kind: TYPE) -> Vec<u8> {
@@ -260,5 +263,57 @@ async fn malformed_queries_get_an_error_or_no_response() {
         let length = socket.recv(&mut buffer).await.unwrap();
         let answer = Packet::parse(&buffer[..length]).unwrap();
         assert_eq!((answer.id(), answer.rcode()), (id, RCODE::FormatError));
+    }
+}
+
+#[tokio::test]
+async fn cluster_names_handle_any_type_class_and_edns_version() {
+    let server = server(vec![service("db", Target::Headless, 1)]).await;
+    assert_ne!(server.address.port(), 53);
+    let name = "db.shop.svc.cluster.local";
+    let with_opt = |ttl| {
+        let mut query = mock::query(name, 1);
+        query.push_opt(1232, ttl, &[]);
+        query
+    };
+    let dnssec_ok = 0x8000;
+    for (query, code, n_records, opt_ttl) in [
+        (mock::query(name, 65_280), rcode::NO_ERROR, 1, None),
+        (with_opt(dnssec_ok), rcode::NO_ERROR, 2, Some(dnssec_ok)),
+        (with_opt(1 << 16), rcode::BAD_VERSION, 1, Some(1 << 24)),
+        (mock::chaos(&mock::query(name, 1)), rcode::REFUSED, 0, None),
+        (mock::query(name, 252), rcode::REFUSED, 0, None),
+    ] {
+        let response = mock::ask(server.address, &query, Transport::Udp).await;
+        assert!(response.answers(&query));
+        assert_eq!(response.rcode(), code);
+        assert_eq!(response.records().count(), n_records);
+        assert_eq!(response.opt().map(|opt| opt.ttl), opt_ttl);
+    }
+}
+
+#[test]
+fn damaged_messages_are_rejected_or_stay_well_formed() {
+    let mail = b"\0\x01\x02mx\xc0\x0c";
+    let response = mock::ResponseBuilder::new(&mock::query("a.test", 15), 0)
+        .record(message::Section::Answer, 15, 60, mail)
+        .record(message::Section::Authority, 16, 60, &[0; 600])
+        .opt(0, &[0, 10, 0, 0])
+        .build();
+    let whole = response.bytes();
+    assert!((0..whole.len()).all(|end| Message::parse(whole[..end].to_vec()).is_none()));
+    for at in 0..whole.len() {
+        for value in [0, 1, 12, 41, 63, 64, 0xc0, 0xff] {
+            let mut bytes = whole.to_vec();
+            bytes[at] = value;
+            let Some(mut damaged) = Message::parse(bytes) else {
+                continue;
+            };
+            Reply::default().append(&damaged);
+            damaged.age(1);
+            let short = damaged.fit(512);
+            assert!(short.bytes().len() <= 512);
+            assert_eq!(Message::parse(short.bytes().to_vec()), Some(short));
+        }
     }
 }

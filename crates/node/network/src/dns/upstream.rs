@@ -1,254 +1,220 @@
-//! Forwards queries for other names to the resolvers of the machine, and caches their answers.
+//! Forwards queries for other names to the resolvers of the machine.
+//!
+//! Identical queries share one exchange. That also ends every forwarding loop: a query that comes back waits for itself, until
+//! the next resolver answers or its time is up.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::net::SocketAddr;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use kontiki_base::random::{Random as _, SystemRandom};
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use simple_dns::rdata::{OPT, RData};
-use simple_dns::{CLASS, Packet, PacketFlag, QCLASS, RCODE};
-use tokio::net::{TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout};
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::wire::{self, Query, Reply};
+use super::cache::Cache;
+use super::exchange::{Transport, exchange};
+use super::message::{Message, rcode};
+use super::resolver::{Health, Resolver};
 
-/// The maximum number of concurrent upstream queries.
-const MAX_QUERIES: usize = 512;
-const TIMEOUT: Duration = Duration::from_secs(2);
-/// At most this many resolvers are tried, like libc.
-const RESOLVERS: usize = 3;
-/// The size of each of the cache's two generations.
-const CACHE_BYTES: usize = 1024 * 1024;
-/// The maximum time that an answer is cached (as kubeadm configures CoreDNS).
-const CACHE_SECONDS: u32 = 30;
+/// The maximum number of queries that wait for a resolver.
+const MAX_QUERIES: usize = 1024;
+/// The time after which the next resolver is asked too.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// The time for all resolvers together. A client of libc waits for 5 s, and should get the failure before it gives up.
+const TIMEOUT: Duration = Duration::from_millis(4800);
+/// The minimum time between two reads of the settings.
+const RELOAD_PERIOD: Duration = Duration::from_secs(1);
 
-/// The lowercase labels of a name, and a record type. Labels are not joined, because they may contain dots.
-type Key = (Vec<String>, u16);
+/// The resolvers to use.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Settings {
+    pub servers: Vec<SocketAddr>,
+    /// Whether all queries are sent over TCP (`options use-vc`).
+    pub prefers_tcp: bool,
+}
+
+/// Reads the current settings. `None` keeps the previous ones.
+pub type Source = Box<dyn FnMut() -> Option<Settings> + Send>;
+
+/// The identity of a query, and the transport of its client.
+type Key = (Box<[u8]>, Transport);
+/// The outcome of an exchange, for all queries that wait for it.
+type Pending = OnceCell<Option<Message>>;
 
 pub struct Upstream {
-    /// The machine's `resolv.conf`. It is read for each query, because it may change at any time.
-    config: PathBuf,
-    /// Addresses of this server, which must not be used as resolvers.
-    own: [Ipv4Addr; 2],
+    loader: Mutex<Loader>,
     slots: Semaphore,
+    pending: Mutex<HashMap<Key, Weak<Pending>>>,
+}
+
+struct Loader {
+    source: Source,
+    loaded: Option<Instant>,
+    pool: Arc<Pool>,
+}
+
+/// The resolvers of one version of the settings. They have their own cache, because other resolvers, such as those of a VPN,
+/// know other names.
+#[derive(Default)]
+struct Pool {
+    settings: Settings,
+    resolvers: Vec<Arc<Resolver>>,
     cache: Mutex<Cache>,
 }
 
 impl Upstream {
-    /// Resolvers of a `resolv.conf`, without those at `own` addresses.
-    pub fn new(config: PathBuf, own: [Ipv4Addr; 2]) -> Self {
+    pub fn new(source: Source) -> Self {
         Self {
-            config,
-            own,
+            loader: Mutex::new(Loader {
+                source,
+                loaded: None,
+                pool: Arc::default(),
+            }),
             slots: Semaphore::new(MAX_QUERIES),
+            pending: Mutex::default(),
+        }
+    }
+
+    /// The response to a query, from the cache or from a resolver. `None` if none of them answers.
+    pub async fn ask(&self, query: &Message, transport: Transport) -> Option<Message> {
+        let pool = self.loader.lock().current();
+        if pool.resolvers.iter().any(|it| it.catch_probe(query)) {
+            return Some(query.empty_response(rcode::REFUSED));
+        }
+        let identity = query.identity();
+        let cached = pool.cache.lock().get(&identity);
+        let mut response = match cached {
+            Some(response) => response,
+            None => self.fetch(&pool, query, (identity, transport)).await?,
+        };
+        response.address_to(query);
+        Some(response)
+    }
+
+    /// Asks the resolvers, or waits for an identical query that is doing so.
+    async fn fetch(&self, pool: &Pool, query: &Message, key: Key) -> Option<Message> {
+        let _slot = self.slots.try_acquire().ok()?;
+        let shared = {
+            let mut pending = self.pending.lock();
+            // A query that is cancelled leaves its entry behind.
+            if pending.len() > 2 * MAX_QUERIES {
+                pending.retain(|_, shared| shared.strong_count() > 0);
+            }
+            let shared = pending.get(&key).and_then(Weak::upgrade);
+            let shared = shared.unwrap_or_default();
+            pending.insert(key.clone(), Arc::downgrade(&shared));
+            shared
+        };
+        let lead = || async {
+            let response = pool.ask(query, key.1).await;
+            if let Some(response) = &response {
+                pool.cache.lock().put(&key.0, response);
+            }
+            self.pending.lock().remove(&key);
+            response
+        };
+        shared.get_or_init(lead).await.clone()
+    }
+}
+
+impl Loader {
+    fn current(&mut self) -> Arc<Pool> {
+        if self.loaded.is_none_or(|at| at.elapsed() >= RELOAD_PERIOD) {
+            self.loaded = Some(Instant::now());
+            if let Some(settings) = (self.source)().filter(|it| *it != self.pool.settings) {
+                tracing::info!(resolvers = ?settings.servers, "forwarding DNS queries");
+                self.pool = Arc::new(self.pool.with(settings));
+            }
+        }
+        Arc::clone(&self.pool)
+    }
+}
+
+impl Pool {
+    /// The pool for new settings. Resolvers that remain keep their health.
+    fn with(&self, settings: Settings) -> Self {
+        let resolver = |address: &SocketAddr| {
+            let known = self.resolvers.iter().find(|it| it.address == *address);
+            known.map_or_else(|| Arc::new(Resolver::new(*address)), Arc::clone)
+        };
+        Self {
+            resolvers: settings.servers.iter().map(resolver).collect(),
+            settings,
             cache: Mutex::default(),
         }
     }
 
-    /// Resolves a query from the cache or by the resolvers. `None` if none of them answers.
-    pub async fn ask(&self, query: &Query) -> Option<Reply> {
-        let key = (query.labels(), u16::from(query.kind));
-        if let Some(found) = self.cache.lock().get(&key) {
-            return Some(found);
+    fn transport(&self, of_client: Transport) -> Transport {
+        if self.settings.prefers_tcp {
+            Transport::Tcp
+        } else {
+            of_client
         }
-        let _slot = self.slots.try_acquire().ok()?;
+    }
+
+    /// The resolvers in the order in which they are tried. Those that have failed are checked again, so that they can return.
+    fn ranked(&self) -> Vec<(Health, &Arc<Resolver>)> {
+        let mut ranked: Vec<_> = self.resolvers.iter().map(|it| (it.health(), it)).collect();
+        ranked.sort_by_key(|(health, _)| *health);
+        for (_, resolver) in ranked.iter().filter(|it| it.0 != Health::Working) {
+            resolver.check(self.transport(Transport::Udp));
+        }
+        ranked
+    }
+
+    /// Asks one resolver after the other, and keeps listening to those that are slow. As with libc, SERVFAIL and REFUSED are
+    /// only passed on if no other resolver does better.
+    async fn ask(&self, query: &Message, of_client: Transport) -> Option<Message> {
         let mut refusal = None;
-        for server in self.servers() {
-            match timeout(TIMEOUT, exchange(server, query)).await {
-                Ok(Ok(bytes)) => {
-                    let Ok(answer) = Packet::parse(&bytes) else {
-                        continue;
-                    };
-                    let reply = Reply::from_packet(&answer);
-                    if matches!(reply.code, RCODE::NoError | RCODE::NameError) {
-                        self.cache.lock().put(key, &reply, bytes);
-                        return Some(reply);
-                    }
-                    refusal = Some(reply);
+        let attempts = async {
+            let mut untried = self.ranked().into_iter().peekable();
+            let mut running = FuturesUnordered::new();
+            loop {
+                let is_worth_waiting = |(health, _): &(Health, &Arc<Resolver>)| {
+                    refusal.is_none() || *health == Health::Working
+                };
+                if let Some((_, resolver)) = untried.next_if(is_worth_waiting) {
+                    running.push(self.attempt(resolver, query, of_client));
                 }
-                Ok(Err(error)) => tracing::debug!(%server, %error, "a DNS resolver failed"),
-                Err(_) => tracing::debug!(%server, "a DNS resolver timed out"),
+                match timeout(PATIENCE, running.next()).await {
+                    Ok(None) => return None,
+                    Ok(Some(Some(response))) => match response.rcode() {
+                        rcode::SERVER_FAILURE | rcode::REFUSED => refusal = Some(response),
+                        _ => return Some(response),
+                    },
+                    Ok(Some(None)) | Err(_) => {}
+                }
             }
-        }
-        refusal
-    }
-
-    fn servers(&self) -> Vec<SocketAddr> {
-        let text = std::fs::read_to_string(&self.config).unwrap_or_default();
-        text.lines()
-            .filter_map(|line| line.trim().strip_prefix("nameserver"))
-            .filter_map(|rest| rest.trim().parse::<IpAddr>().ok())
-            .filter(|ip| !self.own.iter().any(|own| IpAddr::V4(*own) == *ip))
-            .take(RESOLVERS)
-            .map(|ip| SocketAddr::new(ip, 53))
-            .collect()
-    }
-}
-
-/// Sends a query to a resolver over UDP, and again over TCP if the response is truncated.
-async fn exchange(server: SocketAddr, query: &Query) -> std::io::Result<Vec<u8>> {
-    let id = SystemRandom.bits() as u16;
-    let mut packet = Packet::new_query(id);
-    packet.set_flags(PacketFlag::RECURSION_DESIRED);
-    let class = QCLASS::CLASS(CLASS::IN);
-    let entry = simple_dns::Question::new(query.name.clone(), query.kind, class, false);
-    packet.questions.push(entry);
-    *packet.opt_mut() = Some(OPT {
-        opt_codes: Vec::new(),
-        udp_packet_size: wire::PAYLOAD_BYTES,
-        version: 0,
-    });
-    let question = packet
-        .build_bytes_vec()
-        .map_err(|error| std::io::Error::other(error.to_string()))?;
-    // Returns whether a response is truncated, or `None` if it does not match the query.
-    let check = |answer: &[u8]| {
-        let answer = Packet::parse(answer).ok()?;
-        let fits = answer.id() == id
-            && answer.has_flags(PacketFlag::RESPONSE)
-            && answer.questions.iter().all(|it| it.qname == query.name);
-        fits.then(|| answer.has_flags(PacketFlag::TRUNCATION))
-    };
-
-    let any: IpAddr = match server {
-        SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
-        SocketAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
-    socket.send(&question).await?;
-    let mut answer = vec![0; usize::from(wire::PAYLOAD_BYTES)];
-    let was_cut = loop {
-        let length = socket.recv(&mut answer).await?;
-        // Ignore other datagrams, which may be forged, and keep waiting.
-        if let Some(was_cut) = check(&answer[..length]) {
-            answer.truncate(length);
-            break was_cut;
-        }
-    };
-    if !was_cut {
-        return Ok(answer);
-    }
-    let mut stream = TcpStream::connect(server).await?;
-    wire::write(&mut stream, &question).await?;
-    let answer = wire::read(&mut stream).await?.unwrap_or_default();
-    match check(&answer) {
-        Some(_) => Ok(answer),
-        None => Err(std::io::Error::other(
-            "the response does not match the query",
-        )),
-    }
-}
-
-struct CacheEntry {
-    answer: Vec<u8>,
-    since: Instant,
-    seconds: u32,
-}
-
-/// A cache with two generations. When the young one is full, it replaces the old one.
-#[derive(Default)]
-struct Cache {
-    young: HashMap<Key, CacheEntry>,
-    old: HashMap<Key, CacheEntry>,
-    young_bytes: usize,
-}
-
-impl Cache {
-    fn get(&self, key: &Key) -> Option<Reply> {
-        let found = self.young.get(key).or_else(|| self.old.get(key))?;
-        let age = found.since.elapsed().as_secs() as u32;
-        if age >= found.seconds {
-            return None;
-        }
-        let mut reply = Reply::from_packet(&Packet::parse(&found.answer).ok()?);
-        let sections = [
-            &mut reply.answers,
-            &mut reply.authorities,
-            &mut reply.additional,
-        ];
-        for record in sections.into_iter().flatten() {
-            record.ttl = record.ttl.saturating_sub(age);
-        }
-        Some(reply)
-    }
-
-    /// Caches a reply in its wire format, which is more compact.
-    fn put(&mut self, key: Key, reply: &Reply, answer: Vec<u8>) {
-        let seconds = seconds(reply);
-        if seconds == 0 {
-            return;
-        }
-        let size_bytes = answer.len() + key.0.iter().map(String::len).sum::<usize>();
-        self.young_bytes += size_bytes;
-        if self.young_bytes > CACHE_BYTES {
-            self.old = std::mem::take(&mut self.young);
-            self.young_bytes = size_bytes;
-        }
-        let entry = CacheEntry {
-            answer,
-            since: Instant::now(),
-            seconds,
         };
-        self.young.insert(key, entry);
-    }
-}
-
-/// How long a reply may be cached. For a negative answer, the SOA record decides (RFC 2308).
-fn seconds(reply: &Reply) -> u32 {
-    let none = reply.authorities.iter();
-    let none = none.filter_map(|record| match &record.rdata {
-        RData::SOA(soa) => Some(soa.minimum.min(record.ttl)),
-        _ => None,
-    });
-    let shortest = if !reply.answers.is_empty() {
-        reply.answers.iter().map(|record| record.ttl).min()
-    } else {
-        none.min()
-    };
-    shortest.unwrap_or(0).min(CACHE_SECONDS)
-}
-
-#[cfg(test)]
-mod tests {
-    use simple_dns::rdata::A;
-    use simple_dns::{Name, ResourceRecord};
-
-    use super::*;
-
-    fn key(number: u32) -> Key {
-        (vec![format!("n{number}"), "example".to_owned()], 1)
+        let response = timeout(TIMEOUT, attempts).await;
+        response.ok().flatten().or(refusal)
     }
 
-    fn put(cache: &mut Cache, number: u32, ttl: u32) {
-        let mut answer = Packet::new_reply(1);
-        let data = RData::A(A { address: number });
-        let name = Name::new_unchecked("a.example");
-        let record = ResourceRecord::new(name, CLASS::IN, ttl, data);
-        answer.answers.push(record);
-        let bytes = answer.build_bytes_vec().unwrap();
-        cache.put(key(number), &Reply::from_packet(&answer), bytes);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn cache_respects_ttls_and_is_bounded() {
-        let mut cache = Cache::default();
-        put(&mut cache, 0, 20);
-        put(&mut cache, 1, 0);
-        tokio::time::advance(Duration::from_secs(5)).await;
-        assert_eq!(cache.get(&key(0)).unwrap().answers[0].ttl, 15);
-        assert!(cache.get(&key(1)).is_none(), "not to be remembered");
-        for number in 2..60_000 {
-            put(&mut cache, number, 20);
-        }
-        assert!(cache.get(&key(0)).is_none(), "made room");
-        assert!(cache.get(&key(59_999)).is_some());
-        let held = cache.young.values().chain(cache.old.values());
-        assert!(held.map(|it| it.answer.len()).sum::<usize>() <= 2 * CACHE_BYTES);
-        tokio::time::advance(Duration::from_secs(20)).await;
-        assert!(cache.get(&key(59_999)).is_none(), "too old");
+    /// Asks one resolver, and has it checked if it is slow or unreachable.
+    async fn attempt(
+        &self,
+        resolver: &Arc<Resolver>,
+        query: &Message,
+        of_client: Transport,
+    ) -> Option<Message> {
+        let check = || resolver.check(self.transport(Transport::Udp));
+        let exchanging = exchange(resolver.address, query, self.transport(of_client));
+        let mut exchanging = std::pin::pin!(exchanging);
+        let outcome = tokio::select! {
+            outcome = &mut exchanging => outcome,
+            // This is before the next resolver is asked, whose response would cancel this attempt.
+            () = sleep(PATIENCE / 2) => {
+                check();
+                exchanging.await
+            }
+        };
+        let failed = |error: &std::io::Error| {
+            tracing::debug!(resolver = %resolver.address, %error, "a DNS resolver failed");
+            check();
+        };
+        outcome.inspect_err(failed).ok()
     }
 }

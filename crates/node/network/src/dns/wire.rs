@@ -1,18 +1,16 @@
-//! The wire format of queries and answers, including the length that precedes each message over TCP.
+//! Reads queries, encodes the answers of the cluster's zone, and frames messages over TCP.
 
-use simple_dns::rdata::OPT;
-use simple_dns::{CLASS, Packet, PacketFlag, QCLASS, QTYPE, RCODE};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use simple_dns::rdata::{NULL, RData};
+use simple_dns::{CLASS, Label, Packet, QCLASS, QTYPE, TYPE};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+
+use super::message::{self, HEADER_BYTES, Message, PAYLOAD_BYTES, Section, flag, kind, rcode};
 
 pub type Name = simple_dns::Name<'static>;
 pub type Record = simple_dns::ResourceRecord<'static>;
 
-/// The largest datagram that is received or sent.
-pub const PAYLOAD_BYTES: u16 = 4096;
-/// The largest datagram for a client without EDNS (RFC 1035).
-const PLAIN_BYTES: u16 = 512;
-const HEAD_BYTES: usize = 12;
+/// The records that a query may have: EDNS, a signature, and the SOA record of an incremental transfer.
+const QUERY_RECORDS: usize = 3;
 
 #[derive(Debug, Clone)]
 pub struct Query {
@@ -29,140 +27,111 @@ impl Query {
     }
 }
 
+/// A valid query, as it was received and as the zone needs it.
 #[derive(Debug, Clone)]
-pub struct Question {
-    id: u16,
-    wants_recursion: bool,
-    /// The largest datagram that the client accepts, if specified.
-    payload: Option<u16>,
-    /// The query, or the error code with which it is rejected.
-    pub query: Result<Query, RCODE>,
+pub struct Request {
+    pub message: Message,
+    pub query: Query,
+    pub class: u16,
 }
 
-impl Question {
+pub enum Received {
+    Request(Request),
+    /// A message that is not served, with the error that it gets.
+    Rejected(Message),
+}
+
+impl Received {
     /// Parses a message. Returns `None` if it should get no response.
     pub fn read(bytes: &[u8]) -> Option<Self> {
-        let head: &[u8; HEAD_BYTES] = bytes.first_chunk()?;
-        if head[2] & 0x80 != 0 {
+        let header = bytes.get(..HEADER_BYTES)?;
+        let (id, flags) = (message::word(header, 0)?, message::word(header, 2)?);
+        if flags & flag::RESPONSE != 0 {
             return None;
         }
-        let wrong = |code| Self {
-            id: u16::from_be_bytes([head[0], head[1]]),
-            wants_recursion: head[2] & 1 != 0,
-            payload: None,
-            query: Err(code),
-        };
-        if head[2] & 0x78 != 0 {
-            return Some(wrong(RCODE::NotImplemented));
+        let reject = |code| Some(Self::Rejected(message::bare_response(id, flags, code)));
+        if flags & flag::OPCODE != 0 {
+            return reject(rcode::NOT_IMPLEMENTED);
         }
-        // Accept one question and at most two additional records (EDNS). Compressed names can point to each other, so parsing
-        // thousands of records would take quadratic time.
-        let counts = [4, 6, 8, 10].map(|at| u16::from_be_bytes([head[at], head[at + 1]]));
-        let packet = match counts {
-            [1, 0, 0, 0..=2] => Packet::parse(bytes).ok(),
-            _ => None,
+        let message = Some(bytes)
+            .filter(|bytes| bytes.len() <= usize::from(PAYLOAD_BYTES))
+            .and_then(|bytes| Message::parse(bytes.to_vec()))
+            .filter(|message| message.records().count() <= QUERY_RECORDS);
+        let fields = message.as_ref().and_then(Message::question_fields);
+        let (Some(message), Some((number, class))) = (message, fields) else {
+            return reject(rcode::FORMAT_ERROR);
         };
-        let Some(packet) = packet else {
-            return Some(wrong(RCODE::FormatError));
+        // A zone transfer is a stream of responses, and only an authoritative server offers it.
+        if matches!(number, kind::AXFR | kind::IXFR) {
+            return Some(Self::Rejected(message.empty_response(rcode::REFUSED)));
+        }
+        let query = Query {
+            name: name(message.name()),
+            kind: QTYPE::try_from(number).unwrap_or(QTYPE::TYPE(TYPE::Unknown(number))),
         };
-        let query = match packet.questions.as_slice() {
-            [one] if one.qclass == QCLASS::CLASS(CLASS::IN) => Ok(Query {
-                name: one.qname.clone().into_owned(),
-                kind: one.qtype,
-            }),
-            _ => Err(RCODE::Refused),
-        };
-        Some(Self {
-            payload: packet.opt().map(|opt| opt.udp_packet_size),
+        Some(Self::Request(Request {
+            message,
             query,
-            ..wrong(RCODE::NoError)
-        })
-    }
-
-    pub fn max_size(&self) -> usize {
-        let named = self.payload.unwrap_or(PLAIN_BYTES);
-        usize::from(named.clamp(PLAIN_BYTES, PAYLOAD_BYTES))
+            class,
+        }))
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// Converts an uncompressed name in wire format.
+fn name(wire: &[u8]) -> Name {
+    let labels: Vec<_> = message::labels(wire).map(Label::new_unchecked).collect();
+    simple_dns::Name::new_with_labels(&labels).into_owned()
+}
+
+/// An answer that this server puts together.
+#[derive(Debug, Default)]
 pub struct Reply {
-    pub code: RCODE,
-    pub is_authoritative: bool,
+    pub code: u16,
+    /// Flags in addition to those of every response.
+    pub flags: u16,
     pub answers: Vec<Record>,
     pub authorities: Vec<Record>,
     pub additional: Vec<Record>,
 }
 
 impl Reply {
-    pub fn new(code: RCODE) -> Self {
-        Self {
-            code,
-            is_authoritative: false,
-            answers: Vec::new(),
-            authorities: Vec::new(),
-            additional: Vec::new(),
-        }
-    }
-
-    pub fn from_packet(packet: &Packet<'_>) -> Self {
-        let owned = |records: &[simple_dns::ResourceRecord<'_>]| {
-            let records = records.iter().cloned();
-            records.map(|record| record.into_owned()).collect()
-        };
-        Self {
-            code: packet.rcode(),
-            is_authoritative: false,
-            answers: owned(&packet.answers),
-            authorities: owned(&packet.name_servers),
-            additional: owned(&packet.additional_records),
-        }
-    }
-
-    /// Encodes the answer with at most `max_size` bytes. Records that don't fit are omitted, and the answer is marked as
-    /// truncated.
-    pub fn encode(self, question: &Question, max_size: usize) -> Option<Vec<u8>> {
-        let mut packet = Packet::new_reply(question.id);
-        *packet.rcode_mut() = self.code;
-        packet.set_flags(PacketFlag::RECURSION_AVAILABLE);
-        if question.wants_recursion {
-            packet.set_flags(PacketFlag::RECURSION_DESIRED);
-        }
-        if self.is_authoritative {
-            packet.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
-        }
-        if question.payload.is_some() {
-            *packet.opt_mut() = Some(OPT {
-                opt_codes: Vec::new(),
-                udp_packet_size: PAYLOAD_BYTES,
-                version: 0,
+    /// Appends a resolver's response for the target of an alias. Its AD flag is dropped, because the alias is not signed.
+    pub fn append(&mut self, response: &Message) {
+        self.code = response.rcode();
+        self.flags |= response.flags() & flag::TRUNCATED;
+        let records = response.records();
+        for view in records.filter(|it| it.class == message::CLASS_IN && it.kind != kind::OPT) {
+            let record = response.expand(&view).and_then(|(owner, data)| {
+                let data = RData::NULL(view.kind, NULL::new(&data).ok()?.into_owned());
+                Some(Record::new(name(&owner), CLASS::IN, view.ttl, data))
             });
+            match view.section {
+                Section::Answer => self.answers.extend(record),
+                Section::Authority => self.authorities.extend(record),
+                Section::Additional => self.additional.extend(record),
+            }
         }
-        if let Ok(Query { name, kind }) = &question.query {
-            let class = QCLASS::CLASS(CLASS::IN);
-            let entry = simple_dns::Question::new(name.clone(), *kind, class, false);
-            packet.questions.push(entry);
-        }
+    }
+
+    pub fn encode(self, request: &Request) -> Message {
+        let mut packet = Packet::new_reply(0);
+        let Query { name, kind } = request.query.clone();
+        let question = simple_dns::Question::new(name, kind, QCLASS::CLASS(CLASS::IN), false);
+        packet.questions.push(question);
         packet.answers = self.answers;
         packet.name_servers = self.authorities;
         packet.additional_records = self.additional;
-        loop {
-            let bytes = packet.build_bytes_vec_compressed().ok()?;
-            if bytes.len() <= max_size || packet.answers.is_empty() {
-                return Some(bytes);
-            }
-            if packet.additional_records.is_empty() {
-                packet.set_flags(PacketFlag::TRUNCATION);
-                packet.name_servers.clear();
-                packet.answers.truncate(packet.answers.len() / 2);
-            }
-            packet.additional_records.clear();
-        }
+        let bytes = packet.build_bytes_vec_compressed().ok();
+        let Some(mut response) = bytes.and_then(Message::parse) else {
+            return request.message.empty_response(rcode::SERVER_FAILURE);
+        };
+        response.finish_response(&request.message, self.flags, self.code);
+        response
     }
 }
 
 /// The next message of a stream; `None` at its end.
-pub async fn read(stream: &mut TcpStream) -> std::io::Result<Option<Vec<u8>>> {
+pub async fn read(stream: &mut (impl AsyncRead + Unpin)) -> std::io::Result<Option<Vec<u8>>> {
     let length = match stream.read_u16().await {
         Ok(length) => length,
         Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
@@ -173,7 +142,7 @@ pub async fn read(stream: &mut TcpStream) -> std::io::Result<Option<Vec<u8>>> {
     Ok(Some(message))
 }
 
-pub async fn write(stream: &mut TcpStream, message: &[u8]) -> std::io::Result<()> {
+pub async fn write(stream: &mut (impl AsyncWrite + Unpin), message: &[u8]) -> std::io::Result<()> {
     let length = u16::try_from(message.len()).map_err(std::io::Error::other)?;
     let framed = [&length.to_be_bytes(), message].concat();
     stream.write_all(&framed).await

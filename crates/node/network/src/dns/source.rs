@@ -1,0 +1,72 @@
+//! Takes the resolvers to which queries are forwarded from a `resolv.conf`.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+
+use super::upstream::{Settings, Source};
+use crate::resolv_conf::ResolvConf;
+
+/// The maximum number of resolvers, as in CoreDNS. libc stops at three, but a fourth is better than none that works.
+const RESOLVERS: usize = 15;
+
+/// Follows the file at `path`. `own` is the cluster's DNS address, which a machine may list to resolve the names of Services.
+pub fn file(path: PathBuf, own: Ipv4Addr) -> Source {
+    let mut reported = None;
+    Box::new(move || {
+        let config = ResolvConf::read(&path);
+        let settings = config.as_ref().ok().map(|config| settings(config, own));
+        let has_none = settings.as_ref().is_some_and(|it| it.servers.is_empty());
+        let problem = match &config {
+            Err(error) => Some(error.to_string()),
+            Ok(config) if !config.invalid_servers.is_empty() => Some(format!(
+                "ignoring name servers that are not IP addresses: {:?}",
+                config.invalid_servers
+            )),
+            Ok(_) if has_none && !path.as_os_str().is_empty() => Some(
+                "pods cannot resolve external names; add a name server to the file, or set `resolv-conf`".to_owned(),
+            ),
+            Ok(_) => None,
+        };
+        if let Some(problem) = problem.as_ref().filter(|_| problem != reported) {
+            tracing::warn!(path = %path.display(), "{problem}");
+        }
+        reported = problem;
+        settings
+    })
+}
+
+fn settings(config: &ResolvConf, own: Ipv4Addr) -> Settings {
+    let mut servers: Vec<SocketAddr> = Vec::new();
+    for server in config.socket_addresses() {
+        if servers.len() < RESOLVERS && server.ip() != IpAddr::V4(own) && !servers.contains(&server)
+        {
+            servers.push(server);
+        }
+    }
+    Settings {
+        servers,
+        prefers_tcp: config.options.iter().any(|option| option == "use-vc"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn file_is_followed_without_the_clusters_own_address() {
+        let path = std::env::temp_dir().join(format!("kontiki-source-{}", std::process::id()));
+        let mut source = file(path.clone(), Ipv4Addr::new(10, 96, 0, 10));
+        let text = "nameserver 10.96.0.10\nnameserver 127.0.0.53\nnameserver 127.0.0.53\n";
+        std::fs::write(&path, text).unwrap();
+        let stub = Settings {
+            servers: vec![([127, 0, 0, 53], 53).into()],
+            prefers_tcp: false,
+        };
+        assert_eq!(source(), Some(stub));
+        std::fs::write(&path, "options use-vc").unwrap();
+        assert!(source().is_some_and(|it| it.prefers_tcp && it.servers.is_empty()));
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(source(), None);
+    }
+}
