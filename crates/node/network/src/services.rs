@@ -2,10 +2,11 @@
 //!
 //! `catalog` contains all services, for both rules and DNS. `frame` is the part of the nftables rules that all services share,
 //! `rules` translates a service into elements of its maps, and `table` computes the smallest `nft` transaction from the current
-//! to the desired state. All of this is pure; `linux` applies it.
+//! to the desired state. `flows` finds the tracked flows that contradict it. All of this is pure; `linux` applies it.
 
 mod affinity;
 pub mod catalog;
+pub mod flows;
 pub mod frame;
 pub mod pick;
 pub mod rules;

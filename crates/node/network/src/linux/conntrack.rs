@@ -1,10 +1,13 @@
 //! Deletes entries of the kernel's connection tracking. An entry keeps sending a client's packets to the same endpoint, even
 //! after that endpoint is gone.
 
+use std::io;
+
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use netlink_sys::{Socket, SocketAddr};
 
-use crate::{Address, Protocol, SocketAddress};
+use crate::services::flows::Flow;
+use crate::{Address, Protocol};
 
 /// `NFNL_SUBSYS_CTNETLINK` with `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE`.
 const GET: u16 = 0x101;
@@ -21,20 +24,22 @@ const FAMILY: usize = 4;
 const TYPE: u16 = 0x3fff;
 const TCP: u8 = 6;
 const UDP: u8 = 17;
+const SCTP: u8 = 132;
+/// Attributes of an entry: `CTA_TUPLE_ORIG`, `CTA_TUPLE_REPLY`, `CTA_STATUS`, `CTA_ID` and `CTA_ZONE`.
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
+const STATUS: u16 = 3;
+const ID: u16 = 12;
+const ZONE: u16 = 18;
+/// `NLA_F_NESTED`
+const NESTED: u16 = 0x8000;
+/// `IPS_SEEN_REPLY`
+const SEEN_REPLY: u32 = 1 << 1;
 /// The kernel sends at most this much in one datagram.
 const ANSWER_BYTES: usize = 32 * 1024;
 
-pub struct Flow<A> {
-    pub protocol: Protocol,
-    pub client: SocketAddress<A>,
-    /// The original destination, before DNAT.
-    pub destination: SocketAddress<A>,
-    /// The source of replies.
-    pub endpoint: SocketAddress<A>,
-}
-
-/// Deletes the TCP and UDP flows for which `is_stale` returns true, and returns them.
-pub fn forget<A: Address>(is_stale: impl Fn(&Flow<A>) -> bool) -> std::io::Result<Vec<Flow<A>>> {
+/// Deletes the TCP, UDP and SCTP flows for which `is_stale` returns true, and returns them.
+pub fn forget<A: Address>(mut is_stale: impl FnMut(&Flow) -> bool) -> io::Result<Vec<Flow>> {
     let mut socket = Socket::new(NETLINK_NETFILTER)?;
     socket.bind_auto()?;
     socket.connect(&SocketAddr::new(0, 0))?;
@@ -46,21 +51,20 @@ pub fn forget<A: Address>(is_stale: impl Fn(&Flow<A>) -> bool) -> std::io::Resul
         socket.recv(&mut buffer, 0)?;
         for (kind, body) in parts(&buffer, HEAD, |head| (u32_at(head, 0), u16_at(head, 4))) {
             if kind == DONE || kind == ERROR {
-                break 'dump;
+                match body.first_chunk().copied().map(i32::from_ne_bytes) {
+                    Some(code @ ..0) => return Err(io::Error::from_raw_os_error(-code)),
+                    _ => break 'dump,
+                }
             }
             let attributes = body.get(FAMILY..).unwrap_or_default();
-            let (original, reply) = (attribute(attributes, 1), attribute(attributes, 2));
-            let (Some(original), Some(reply)) = (original, reply) else {
-                continue;
-            };
-            if let Some(flow) = flow(original, reply).filter(&is_stale) {
-                stale.push((flow, nested(1, original)));
+            if let Some(flow) = flow::<A>(attributes).filter(&mut is_stale) {
+                stale.push((flow, selector(attributes)));
             }
         }
     }
-    for (_, tuple) in &stale {
+    for (_, selector) in &stale {
         // It does not matter if the entry has expired meanwhile.
-        socket.send(&message::<A>(DELETE, REQUEST, tuple), 0)?;
+        socket.send(&message::<A>(DELETE, REQUEST, selector), 0)?;
     }
     Ok(stale.into_iter().map(|(flow, _)| flow).collect())
 }
@@ -78,10 +82,18 @@ fn message<A: Address>(kind: u16, flags: u16, attributes: &[u8]) -> Vec<u8> {
     message
 }
 
-fn nested(kind: u16, body: &[u8]) -> Vec<u8> {
-    let length = (4 + body.len()) as u16;
-    let head = [length.to_ne_bytes(), (kind | 0x8000).to_ne_bytes()].concat();
-    [head.as_slice(), body].concat()
+/// The attributes that select an entry for deletion. With its id, a newer entry of the same addresses is safe.
+fn selector(entry: &[u8]) -> Vec<u8> {
+    let mut selector = Vec::new();
+    for kind in [ORIGINAL | NESTED, ID, ZONE] {
+        if let Some(body) = attribute(entry, kind & TYPE) {
+            selector.extend((4 + body.len() as u16).to_ne_bytes());
+            selector.extend(kind.to_ne_bytes());
+            selector.extend(body);
+            selector.resize(selector.len().next_multiple_of(4), 0);
+        }
+    }
+    selector
 }
 
 /// Splits netlink messages or attributes, which start with a length and a type and are padded to four bytes.
@@ -115,28 +127,32 @@ fn attribute(bytes: &[u8], attribute_type: u16) -> Option<&[u8]> {
     parts(bytes, 4, read).find_map(|(kind, body)| (kind == attribute_type).then_some(body))
 }
 
-/// Parses a flow from its original and reply tuples.
-fn flow<A: Address>(original: &[u8], reply: &[u8]) -> Option<Flow<A>> {
+/// Parses a flow from the attributes of its entry.
+fn flow<A: Address>(entry: &[u8]) -> Option<Flow> {
+    let (original, reply) = (attribute(entry, ORIGINAL)?, attribute(entry, REPLY)?);
     let (source, destination) = A::TRACKED;
     let protocol = match attribute(attribute(original, 2)?, 1)? {
         [TCP] => Protocol::Tcp,
         [UDP] => Protocol::Udp,
+        [SCTP] => Protocol::Sctp,
         _ => return None,
     };
+    let status = u32::from_be_bytes(attribute(entry, STATUS)?.try_into().ok()?);
+    let client = end::<A>(original, source, 2)?;
     Some(Flow {
         protocol,
-        client: end(original, source, 2)?,
-        destination: end(original, destination, 3)?,
-        endpoint: end(reply, source, 2)?,
+        client,
+        destination: end::<A>(original, destination, 3)?,
+        endpoint: end::<A>(reply, source, 2)?,
+        is_masqueraded: end::<A>(reply, destination, 3)?.ip() != client.ip(),
+        has_reply: status & SEEN_REPLY != 0,
     })
 }
 
 /// Parses the address and port with these attribute types from a tuple.
-fn end<A: Address>(tuple: &[u8], ip: u16, port: u16) -> Option<SocketAddress<A>> {
+fn end<A: Address>(tuple: &[u8], ip: u16, port: u16) -> Option<std::net::SocketAddr> {
     let (addresses, protocol) = (attribute(tuple, 1)?, attribute(tuple, 2)?);
-    let port: [u8; 2] = attribute(protocol, port)?.try_into().ok()?;
-    Some(SocketAddress {
-        ip: A::from_bytes(attribute(addresses, ip)?)?,
-        port: u16::from_be_bytes(port),
-    })
+    let port = u16::from_be_bytes(attribute(protocol, port)?.try_into().ok()?);
+    let ip = A::from_bytes(attribute(addresses, ip)?)?;
+    Some(std::net::SocketAddr::new(ip.into(), port))
 }

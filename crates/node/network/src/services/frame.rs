@@ -14,6 +14,7 @@ pub struct Frame<A = Ipv4Addr> {
     /// The size of the pod CIDR; 0 if CNI plugins assign addresses.
     pub n_pods: u64,
     pub cluster_cidr: Cidr<A>,
+    pub service_cidr: Cidr<A>,
     /// The cluster's DNS address and this node's DNS server, if the family has them.
     pub dns: Option<(A, SocketAddress<A>)>,
 }

@@ -8,8 +8,9 @@
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use super::flows::{Front, Place};
 use super::frame::{Frame, to_itself};
 use super::pick::{FrontendKind, MASQUERADED, PICKED, PICKED_HERE, Pick};
 use super::slots::Slots;
@@ -26,6 +27,8 @@ pub struct Rules {
     pub elements: BTreeMap<(Cow<'static, str>, String), String>,
     /// The shared chains that are referred to.
     pub picks: BTreeSet<Pick>,
+    /// The host ports among the elements, and where they lead.
+    pub host_ports: BTreeMap<Front, SocketAddr>,
 }
 
 impl Rules {
@@ -46,17 +49,41 @@ impl Rules {
             .iter()
             .filter_map(|(uid, ports)| Some((address(uid)?, ports)));
         for (pod, port) in pods.flat_map(|(pod, ports)| ports.iter().map(move |port| (pod, port))) {
-            let (protocol, number) = (port.protocol.as_str(), port.port);
-            let (map, key) = match port.ip {
-                None => ("host_ports", format!("{protocol} . {number}")),
-                Some(ip) => match A::from_ip(ip) {
-                    Some(ip) => ("host_ports_at", format!("{ip} . {protocol} . {number}")),
-                    None => continue,
-                },
+            if port.ip.is_some_and(|ip| A::from_ip(ip).is_none()) {
+                continue;
+            }
+            let front = Front {
+                protocol: port.protocol,
+                place: Place::HostPort(port.ip),
+                port: port.port,
             };
             let value = format!("{pod} . {}", port.pod_port);
-            self.elements.insert((Cow::Borrowed(map), key), value);
+            self.elements.insert(host_port_key(front), value);
+            let target = SocketAddr::new(pod.into(), port.pod_port);
+            self.host_ports.insert(front, target);
         }
+    }
+
+    /// These rules without the host ports of a pod. `None` if it has none.
+    pub fn without_host_ports(&self, pod: IpAddr) -> Option<Self> {
+        let ports = self.host_ports.iter();
+        let mut closed = ports.filter(|(_, target)| target.ip() == pod).peekable();
+        closed.peek()?;
+        let mut rules = self.clone();
+        for (front, _) in closed {
+            rules.elements.remove(&host_port_key(*front));
+            rules.host_ports.remove(front);
+        }
+        Some(rules)
+    }
+}
+
+/// The map and the key of a host port's element.
+fn host_port_key(front: Front) -> (Cow<'static, str>, String) {
+    let key = format!("{} . {}", front.protocol.as_str(), front.port);
+    match front.place {
+        Place::HostPort(Some(ip)) => ("host_ports_at".into(), format!("{ip} . {key}")),
+        _ => ("host_ports".into(), key),
     }
 }
 

@@ -9,12 +9,13 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use super::catalog::Catalog;
+use super::flows::{self, Endpoints, Front, Place, Translation};
 use super::frame::Frame;
-use super::pick::{FrontendKind, Pick};
+use super::pick::Pick;
 use super::rules::Rules;
 use super::slots::Slots;
 use super::{Port, Protocol, Service, ServiceName, Target};
-use crate::{Address, SocketAddress};
+use crate::Address;
 
 /// Elements per command. `nft` is faster with many elements in one command than with many commands.
 const ELEMENTS: usize = 4096;
@@ -27,35 +28,6 @@ pub struct Table<A = Ipv4Addr> {
     picks: BTreeSet<Pick>,
     applied: HashMap<ServiceName, ServiceRules<A>>,
     isolation: Rules,
-    moved: Vec<ChangedPort<A>>,
-}
-
-/// A port whose endpoints have changed, and whose flows must follow.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ChangedPort<A = Ipv4Addr> {
-    pub protocol: Protocol,
-    kind: FrontendKind<A>,
-    port: u16,
-    ends: Vec<SocketAddress<A>>,
-}
-
-impl<A: Address> ChangedPort<A> {
-    /// Whether a tracked exchange through this port is with an address that is no longer, or never was, an endpoint. `is_own`
-    /// recognizes the machine's own addresses.
-    pub fn is_stale(
-        &self,
-        to: SocketAddress<A>,
-        from: SocketAddress<A>,
-        is_own: impl Fn(A) -> bool,
-    ) -> bool {
-        if self.port != to.port || self.ends.contains(&from) {
-            return false;
-        }
-        match self.kind {
-            FrontendKind::Address(ip) => ip == to.ip,
-            FrontendKind::Node => is_own(to.ip),
-        }
-    }
 }
 
 /// The inputs from which a Service's current rules were generated.
@@ -77,7 +49,6 @@ impl<A: Address> Table<A> {
             picks: BTreeSet::new(),
             applied: HashMap::new(),
             isolation: Rules::default(),
-            moved: Vec::new(),
         };
         (table, text)
     }
@@ -112,7 +83,6 @@ impl<A: Address> Table<A> {
             if let Some(service) = catalog.get(&name.namespace, &name.name) {
                 let now = ServiceRules::new(catalog, service, before.as_ref());
                 new.extend(now.rules(&self.frame));
-                self.moved.extend(now.moved(before.as_ref()));
                 self.applied.insert(name, now);
             }
         }
@@ -122,8 +92,22 @@ impl<A: Address> Table<A> {
         text
     }
 
-    pub fn take_changed_ports(&mut self) -> Vec<ChangedPort<A>> {
-        std::mem::take(&mut self.moved)
+    /// The translation that the rules of this table perform.
+    pub fn translation(&self) -> Translation<A> {
+        let mut fronts = BTreeMap::new();
+        for applied in self.applied.values() {
+            applied.add_fronts(&mut fronts);
+        }
+        let host_ports = self.isolation.host_ports.iter();
+        let host_ports = host_ports.filter(|(front, _)| front.protocol != Protocol::Tcp);
+        fronts.extend(host_ports.map(|(front, pod)| (*front, Arc::new([*pod].into()))));
+        Translation::new(&self.frame, fronts)
+    }
+
+    /// Closes the host ports of a pod. Returns the transaction, or `None` if it has none.
+    pub fn close_host_ports(&mut self, pod: A) -> Option<String> {
+        let rules = self.isolation.without_host_ports(pod.into())?;
+        Some(self.isolate(rules))
     }
 
     /// Replaces the rules of NetworkPolicies. Returns the transaction.
@@ -172,40 +156,36 @@ impl<A: Address> ServiceRules<A> {
         }
     }
 
-    /// The ports that have lost an endpoint or gained their first, and whose flows must be moved. That applies to UDP, whose
-    /// flows never close. TCP connections to pods may outlast their endpoint, but a replica leaves the Service `kubernetes`
-    /// because it does not serve, so its clients would wait in vain.
-    fn moved(&self, before: Option<&Self>) -> Vec<ChangedPort<A>> {
-        let mut moved = Vec::new();
+    /// Adds the fronts whose flows must follow their endpoints.
+    fn add_fronts(&self, fronts: &mut BTreeMap<Front, Endpoints>) {
         let Target::Virtual(cluster_ip) = self.service.target else {
-            return moved;
+            return;
         };
-        let ports = self.service.ports.iter().zip(&self.slots);
-        let name = &self.service.name;
-        let is_api = name.namespace == "default" && name.name == "kubernetes";
-        let must_follow = |(port, slots): &(&Port<A>, &Slots<A>)| {
-            port.protocol == Protocol::Udp || is_api && !slots.all.is_empty()
-        };
-        for (port, slots) in ports.filter(must_follow) {
-            let before = before.and_then(|before| before.slots_of(port));
-            let before = before.map(|slots| slots.all.as_slice()).unwrap_or_default();
-            let lost = before.iter().any(|end| !slots.all.contains(end));
-            if !lost && (slots.all.is_empty() || !before.is_empty()) {
+        for port in &self.service.ports {
+            let Some(endpoints) = flows::endpoints(&self.service, port) else {
                 continue;
-            }
+            };
+            let external = self.service.external_addresses();
             let addresses = std::iter::once(cluster_ip)
-                .chain(self.service.external_addresses())
-                .map(|ip| (FrontendKind::Address(ip), port.port));
-            let node = port.node_port.map(|port| (FrontendKind::Node, port));
-            let protocol = port.protocol;
-            moved.extend(addresses.chain(node).map(|(kind, port)| ChangedPort {
-                protocol,
-                kind,
-                port,
-                ends: slots.all.clone(),
-            }));
+                .chain(external.filter(|ip| self.owns(*ip, port)))
+                .map(|ip| (Place::Service(ip.into()), port.port));
+            let node = port.node_port.map(|port| (Place::NodePort, port));
+            for (place, number) in addresses.chain(node) {
+                let front = Front {
+                    protocol: port.protocol,
+                    place,
+                    port: number,
+                };
+                fronts.insert(front, Arc::clone(&endpoints));
+            }
         }
-        moved
+    }
+
+    /// Whether an external address belongs to this Service for one of its ports.
+    fn owns(&self, ip: A, port: &Port<A>) -> bool {
+        external(&self.service)
+            .zip(&self.external)
+            .any(|((of, at), has)| *has && of == ip && std::ptr::eq(at, port))
     }
 
     fn slots_of(&self, port: &Port<A>) -> Option<&Slots<A>> {
@@ -214,12 +194,7 @@ impl<A: Address> ServiceRules<A> {
     }
 
     fn rules(&self, frame: &Frame<A>) -> Rules {
-        let has = |ip: A, port: &Port<A>| {
-            external(&self.service)
-                .zip(&self.external)
-                .any(|((of, at), has)| *has && of == ip && std::ptr::eq(at, port))
-        };
-        frame.rules(&self.service, &self.slots, has)
+        frame.rules(&self.service, &self.slots, |ip, port| self.owns(ip, port))
     }
 }
 

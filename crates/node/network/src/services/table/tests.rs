@@ -4,6 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
 
 use super::*;
+use crate::SocketAddress;
 use crate::services::{Endpoint, Service, ServiceName, Target};
 
 fn frame() -> Frame {
@@ -12,6 +13,7 @@ fn frame() -> Frame {
         bridge: "ktk0".into(),
         pod_cidr: "10.244.1.0/24".parse().unwrap(),
         cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+        service_cidr: "10.96.0.0/16".parse().unwrap(),
         n_pods: 256,
         dns: Some((
             Ipv4Addr::new(10, 96, 0, 10),
@@ -165,6 +167,7 @@ fn ipv6_has_its_own_table() {
         pod_cidr: "fd00:0:0:1::/64".parse().unwrap(),
         n_pods: 4,
         cluster_cidr: "fd00::/56".parse().unwrap(),
+        service_cidr: "fd00:1::/112".parse().unwrap(),
         dns: None,
     };
     let (mut table, text) = Table::new(frame);
