@@ -5,6 +5,7 @@
 use std::fs::File;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::time::Duration;
 
 use futures::TryStreamExt as _;
@@ -93,6 +94,7 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
             }
         }
         up(&handle, "lo").await?;
+        enable_ipv6_on_loopback();
         let index = up(&handle, POD_LINK).await?;
         links::add_address(&handle, index, plan.address.into(), 32).await?;
         let gateway = RouteMessageBuilder::<Ipv4Addr>::new()
@@ -114,6 +116,29 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
         }
     })
     .await
+}
+
+/// Gives a pod `::1`, for pods that CNI plugins connect.
+pub async fn add_ipv6_loopback(pid: u32) -> Result<()> {
+    on_thread(move || {
+        let host = enter(pid)?.metadata().map(|it| it.ino()).ok();
+        let pod = std::fs::metadata("/proc/thread-self/ns/net");
+        // The settings of the machine itself are never changed.
+        if pod.map(|it| it.ino()).ok() != host {
+            enable_ipv6_on_loopback();
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Pods have `::1` under containerd and CRI-O, but Docker before version 26 disables IPv6 in a container without a network. The
+/// pod's other links keep that setting, because a link-local address would lead past NetworkPolicies.
+fn enable_ipv6_on_loopback() {
+    // This fails on a kernel without IPv6, where no program can expect the address.
+    if let Err(error) = programs::set_sysctl("net/ipv6/conf/lo/disable_ipv6", "0") {
+        tracing::debug!(%error, "failed to enable IPv6 on a pod's loopback interface");
+    }
 }
 
 /// Adds the IPv6 address to a pod that is already connected.
