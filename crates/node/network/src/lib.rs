@@ -19,6 +19,7 @@ mod ipam;
 mod isolation;
 pub mod linux;
 mod localhost;
+pub mod resolv_conf;
 mod services;
 
 use std::collections::BTreeSet;

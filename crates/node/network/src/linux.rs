@@ -13,12 +13,13 @@ mod programs;
 pub mod reset;
 pub mod routes;
 mod stack;
+mod sweep;
 mod tunnel;
 pub mod virtual_ip;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::path::Path;
+use std::path::PathBuf;
 use std::sync::{Arc, Once};
 
 use futures::FutureExt as _;
@@ -43,8 +44,6 @@ use crate::{
     Result, SocketAddress, dns, isolation, node_hash, short_hash,
 };
 
-const RESOLV_CONF: &str = "/etc/resolv.conf";
-
 #[derive(Debug, Clone)]
 struct Names {
     hash: String,
@@ -66,6 +65,7 @@ pub struct Linux {
     /// By pod uid.
     host_ports: Mutex<BTreeMap<String, Vec<HostPort>>>,
     dns: tokio::sync::Mutex<Option<dns::Server>>,
+    resolv_conf: PathBuf,
     checks: tokio::sync::Mutex<HealthChecks>,
     /// `None` unless the ports of Services are opened at 127.0.0.1.
     localhost: Option<Mutex<Localhost>>,
@@ -91,6 +91,7 @@ impl Linux {
             policies: Mutex::default(),
             host_ports: Mutex::default(),
             dns: tokio::sync::Mutex::default(),
+            resolv_conf: crate::resolv_conf::DEFAULT_PATH.into(),
             checks: tokio::sync::Mutex::default(),
             localhost: None,
         }
@@ -102,6 +103,12 @@ impl Linux {
             localhost: Some(Mutex::default()),
             ..self
         }
+    }
+
+    /// Takes the resolvers for external names from another file than the machine's.
+    pub fn with_resolv_conf(mut self, path: Option<PathBuf>) -> Self {
+        self.resolv_conf = path.unwrap_or(self.resolv_conf);
+        self
     }
 
     fn host_link(&self, pod_uid: &str) -> String {
@@ -219,8 +226,7 @@ impl Linux {
         });
         let zone = dns::names::Zone::new(&network.domain, network.dns_ip, ipv4, ipv6)
             .map_err(|error| failed(&error))?;
-        let server = dns::Server::start(gateway, zone, network.dns_ip, Path::new(RESOLV_CONF));
-        // The previous server continues until then, and occupies the default port in the meantime.
+        let server = dns::Server::start(gateway, zone, network.dns_ip, &self.resolv_conf);
         *dns = Some(server.await.map_err(|error| failed(&error))?);
         Ok(())
     }
@@ -265,6 +271,10 @@ impl Linux {
         match (namespace::has(attachment.pid, &plan).await?, plan.ipv6) {
             (PodLinkState::Missing, _) => {
                 links::delete(&handle, &host_link).await?;
+                self.ipv4.sweeper.reclaim(address).await;
+                if let Some((address, _)) = plan.ipv6 {
+                    self.ipv6.sweeper.reclaim(address).await;
+                }
                 namespace::connect(attachment.pid, plan).await?;
             }
             // The pod was connected before the cluster became dual-stack.
@@ -300,6 +310,7 @@ impl Linux {
             pod_cidr: network.pod_cidr,
             n_pods,
             cluster_cidr: network.cluster_cidr,
+            service_cidr: network.service_cidr,
             dns: Some((
                 network.dns_ip,
                 dns.unwrap_or(SocketAddress { ip, port: 53 }),
@@ -334,6 +345,7 @@ impl Linux {
             pod_cidr: ipv6.pod_cidr,
             n_pods,
             cluster_cidr: ipv6.cluster_cidr,
+            service_cidr: ipv6.service_cidr,
             dns: None,
         };
         let isolation = || {
@@ -352,6 +364,7 @@ impl Linux {
             plugins.clean_up().await;
         }
         let handle = connect()?;
+        let pods = sweep::BridgePrefixes::of(&self.names.bridge);
         for program in [forwarding::IPV4, forwarding::IPV6] {
             forwarding::remove(program, &self.names.bridge).await?;
         }
@@ -366,7 +379,9 @@ impl Linux {
         if let Err(error) = self.ipv6.remove(&self.names.table).await {
             tracing::debug!(%error, "failed to remove the IPv6 table");
         }
-        self.ipv4.remove(&self.names.table).await
+        self.ipv4.remove(&self.names.table).await?;
+        pods.forget().await;
+        Ok(())
     }
 }
 
@@ -391,8 +406,17 @@ impl PodNetwork for Linux {
     }
 
     fn release(&self, pod_uid: &str) {
+        let address = self.ipam.lock().address(pod_uid);
         self.ipam.lock().release(pod_uid);
         self.host_ports.lock().remove(pod_uid);
+        // The address of a stopped sandbox may belong to another pod by now.
+        let is_free = |address: &Ipv4Addr| self.ipam.lock().addresses().all(|it| it != *address);
+        if let Some(address) = address.filter(is_free) {
+            self.ipv4.release(address);
+            if let Some(address) = self.ipv6_address(address) {
+                self.ipv6.release(address);
+            }
+        }
         if let Some(plugins) = self.plugins.clone() {
             // Only the current records, because the pod may be connected again in the meantime.
             let records = plugins.records(pod_uid);

@@ -1,34 +1,40 @@
 //! The services of one address family: the desired state, and the state of the kernel.
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
+use kontiki_base::task::{TaskKind, spawn};
 use parking_lot::{Mutex, RwLock};
 
-use super::conntrack::{self, Flow};
-use super::{kernel, programs, reset};
+use super::programs;
+use super::sweep::Sweeper;
 use crate::services::ServiceName;
 use crate::services::catalog::Catalog;
 use crate::services::frame::Frame;
 use crate::services::rules::Rules;
-use crate::services::table::{ChangedPort, Table};
-use crate::{Address, Change, Protocol, Result, SocketAddress};
+use crate::services::table::Table;
+use crate::{Address, Change, Result};
 
 pub struct Stack<A: Address> {
     /// The kernel's table; `None` if it is unknown. Held while `nft` runs.
-    applied: tokio::sync::Mutex<Option<Table<A>>>,
+    applied: Arc<tokio::sync::Mutex<Option<Table<A>>>>,
     /// Services that have changed since the last update of the kernel.
     touched: Mutex<BTreeSet<ServiceName>>,
     pub catalog: Arc<RwLock<Catalog<A>>>,
+    /// Whether the catalog has received a complete list of Services.
+    is_complete: AtomicBool,
+    pub sweeper: Arc<Sweeper<A>>,
 }
 
 impl<A: Address> Default for Stack<A> {
     fn default() -> Self {
         Self {
-            applied: tokio::sync::Mutex::default(),
+            applied: Arc::default(),
             touched: Mutex::default(),
             catalog: Arc::default(),
+            is_complete: AtomicBool::new(false),
+            sweeper: Arc::default(),
         }
     }
 }
@@ -44,11 +50,14 @@ impl<A: Address> Stack<A> {
         }
         touched.extend(changes.iter().map(|(name, _)| name.clone()));
         catalog.apply(changes);
+        self.is_complete.fetch_or(complete, Ordering::SeqCst);
     }
 
     /// Updates the kernel's table, incrementally if possible.
     pub async fn update(&self, frame: Frame<A>, isolation: impl Fn() -> Rules) -> Result<()> {
         let mut applied = self.applied.lock().await;
+        // This is read before the catalog, so that it also holds for the table.
+        let is_complete = self.is_complete.load(Ordering::SeqCst);
         if let Some(mut table) = applied.take_if(|table| *table.frame() == frame) {
             let touched = std::mem::take(&mut *self.touched.lock());
             // Adding an existing chain changes nothing, but fails if the table has been removed, which happens when a firewall
@@ -58,10 +67,10 @@ impl<A: Address> Stack<A> {
             text += &table.isolate(isolation());
             match programs::nft(&text).await {
                 Ok(()) => {
-                    let moved = table.take_changed_ports();
+                    let sweep = self.sweeper.plan(&table, false, is_complete);
                     *applied = Some(table);
                     drop(applied);
-                    forget(moved).await;
+                    self.sweeper.run(sweep).await;
                     return Ok(());
                 }
                 // Another program has changed the table, so it is created again.
@@ -79,11 +88,36 @@ impl<A: Address> Stack<A> {
             text += &table.isolate(isolation());
         }
         programs::nft(&text).await?;
-        let moved = table.take_changed_ports();
+        let sweep = self.sweeper.plan(&table, true, is_complete);
         *applied = Some(table);
         drop(applied);
-        forget(moved).await;
+        self.sweeper.run(sweep).await;
         Ok(())
+    }
+
+    /// Closes the host ports of a pod that is gone, and deletes its flows, in the background.
+    pub fn release(&self, pod: A) {
+        let (applied, sweeper) = (Arc::clone(&self.applied), Arc::clone(&self.sweeper));
+        spawn(TaskKind::Network, async move {
+            let mut applied = applied.lock().await;
+            let mut sweep = None;
+            if let Some(table) = applied.as_mut()
+                && let Some(text) = table.close_host_ports(pod)
+            {
+                match programs::nft(&text).await {
+                    Ok(()) => sweep = Some(sweeper.plan(table, false, false)),
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to close host ports; the next update recreates the table");
+                        *applied = None;
+                    }
+                }
+            }
+            drop(applied);
+            if let Some(sweep) = sweep {
+                sweeper.run(sweep).await;
+            }
+            sweeper.forget_pod(pod).await;
+        });
     }
 
     pub async fn remove(&self, table: &str) -> Result<()> {
@@ -91,43 +125,4 @@ impl<A: Address> Stack<A> {
         *applied = None;
         programs::remove_table(A::NFT_FAMILY, table).await
     }
-}
-
-/// Whether an address belongs to this machine, which is the case if a socket can be bound to it.
-fn is_own<A: Address>(ip: A) -> bool {
-    UdpSocket::bind(SocketAddr::new(ip.into(), 0)).is_ok()
-}
-
-/// Ends the flows to endpoints that are gone.
-async fn forget<A: Address>(moved: Vec<ChangedPort<A>>) {
-    if moved.is_empty() {
-        return;
-    }
-    let forgetting = tokio::task::spawn_blocking(move || forget_blocking(&moved));
-    if let Ok(Err(error)) = forgetting.await {
-        tracing::warn!(%error, "failed to end connections to endpoints that are gone");
-    }
-}
-
-fn forget_blocking<A: Address>(moved: &[ChangedPort<A>]) -> Result<()> {
-    let is_stale = |flow: &Flow<A>| {
-        let mut ports = moved.iter().filter(|port| port.protocol == flow.protocol);
-        ports.any(|port| port.is_stale(flow.destination, flow.endpoint, is_own))
-    };
-    let flows =
-        conntrack::forget(is_stale).map_err(|error| kernel("delete conntrack entries", &error))?;
-    tracing::debug!(n_entries = flows.len(), "deleted stale conntrack entries");
-    let ipv4 = |end: SocketAddress<A>| match end.ip.into() {
-        IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, end.port)),
-        IpAddr::V6(_) => None,
-    };
-    let connections: Vec<_> = flows
-        .iter()
-        .filter(|flow| flow.protocol == Protocol::Tcp)
-        .filter_map(|flow| ipv4(flow.destination).zip(ipv4(flow.client)))
-        .collect();
-    if connections.is_empty() {
-        return Ok(());
-    }
-    reset::provoke(connections)
 }
