@@ -155,6 +155,8 @@ pub struct AgentConfig {
     pub eviction_hard: BTreeMap<String, String>,
     /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// The file with the resolvers and search domains for pods; detected by default. The empty path means none.
+    pub resolv_conf: Option<PathBuf>,
     /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the container engine. The agent's
     /// systemd unit must stop before the engine's (`After=docker.service`).
     pub shutdown_grace_period: u64,
@@ -233,6 +235,7 @@ impl Default for AgentConfig {
             system_reserved: BTreeMap::new(),
             eviction_hard: BTreeMap::new(),
             allowed_unsafe_sysctls: Vec::new(),
+            resolv_conf: None,
             shutdown_grace_period: 30,
             static_pod_path: None,
             cni_config_dir: None,

@@ -98,6 +98,12 @@ pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
         let reason = "must differ from ingress-http-port";
         findings.add("ingress-https-port", &value, reason);
     }
+    if let Some(path) = config.resolv_conf.as_deref().filter(|_| !is_cleanup)
+        && let Err(error) = kontiki_network::resolv_conf::ResolvConf::read(path)
+    {
+        let value = path.display().to_string();
+        findings.add("resolv-conf", &value, &error.cause.to_string());
+    }
     if is_cleanup || config.hollow > 0 {
         findings.data_dir = None;
         findings.is_legacy = is_cleanup;

@@ -77,6 +77,7 @@ impl Components {
                 localhost,
             } => {
                 let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone());
+                let network = network.with_resolv_conf(node.resolv_conf.clone());
                 Arc::new(if *localhost {
                     network.with_localhost()
                 } else {
@@ -207,6 +208,7 @@ pub async fn node_info(
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,
         unsafe_sysctls: config.unsafe_sysctls.clone(),
+        resolv_conf: config.resolv_conf.clone(),
         clock,
         random,
         data_dir: config.data_dir.clone(),

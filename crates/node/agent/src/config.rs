@@ -38,6 +38,8 @@ pub struct AgentConfig {
     pub thresholds: Thresholds,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
+    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
+    pub resolv_conf: Option<PathBuf>,
     /// Ports of the proxy for Ingresses and Gateways. `None` disables the proxy.
     pub ingress: Option<IngressPorts>,
     pub version: String,

@@ -53,6 +53,9 @@ pub struct Args {
     labels: Vec<String>,
     #[command(flatten)]
     join: JoinArgs,
+    /// File with the resolvers and search domains for pods; "" for none [default: /etc/resolv.conf]
+    #[arg(long, value_name = "FILE")]
+    resolv_conf: Option<std::ffi::OsString>,
     /// Socket of the Docker Engine
     #[arg(long)]
     docker_host: Option<String>,
@@ -163,6 +166,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
         config.labels = args.labels;
     }
     config.node_address = args.node_address.or(config.node_address);
+    config.resolv_conf = args.resolv_conf.map(PathBuf::from).or(config.resolv_conf);
     config.join = args.join.config().or(config.join);
     if config.node_name.is_empty() {
         config.node_name = kontiki_config::host_name();
@@ -202,6 +206,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
+        resolv_conf: config.resolv_conf.clone(),
         ingress: ports(config),
         version: VERSION.to_owned(),
         host: None,

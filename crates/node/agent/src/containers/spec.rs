@@ -213,11 +213,12 @@ pub fn write_etc(
     let settings = network.settings();
     let etc = network.node.pod_dir(pod.uid()).join("etc");
     std::fs::create_dir_all(&etc)?;
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let hosts = etc_files::hosts(pod, addresses, &settings.domain, &read("/etc/hosts"));
+    let host_file = std::fs::read("/etc/hosts").unwrap_or_default();
+    let host_file = String::from_utf8_lossy(&host_file);
+    let hosts = etc_files::hosts(pod, addresses, &settings.domain, &host_file);
     std::fs::write(etc.join("hosts"), hosts)?;
-    let host_resolv = etc_files::resolvers(pod, read);
-    let (resolv, omitted) = etc_files::resolv_conf(pod, &settings, &host_resolv);
+    let configured = network.node.resolv_conf.as_deref();
+    let (resolv, omitted) = etc_files::dns::resolv_conf(pod, &settings, configured)?;
     for text in omitted {
         events.warning(pod, None, "DNSConfigForming", &text);
     }
