@@ -79,6 +79,7 @@ impl Components {
             } => {
                 let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone());
                 let network = network.with_backend(*backend).with_data_dir(&node.data_dir);
+                let network = network.with_resolv_conf(node.resolv_conf.clone());
                 Arc::new(if *localhost {
                     network.with_localhost()
                 } else {
@@ -209,6 +210,7 @@ pub async fn node_info(
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,
         unsafe_sysctls: config.unsafe_sysctls.clone(),
+        resolv_conf: config.resolv_conf.clone(),
         clock,
         random,
         data_dir: config.data_dir.clone(),

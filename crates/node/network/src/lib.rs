@@ -20,6 +20,7 @@ mod isolation;
 pub mod linux;
 mod localhost;
 mod paths;
+pub mod resolv_conf;
 mod services;
 mod tunnel_sources;
 
