@@ -39,6 +39,8 @@ pub struct Findings {
     problems: Vec<String>,
     /// Problems that never prevent a start.
     tolerated: Vec<String>,
+    /// Valid settings that will probably not do what the user wants.
+    warnings: Vec<String>,
     log_filter: String,
     /// `None` if the process keeps nothing there.
     data_dir: Option<PathBuf>,
@@ -73,6 +75,16 @@ pub fn server(config: &ServerConfig) -> Findings {
         let value = config.peer_listen.to_string();
         findings.add("peer-listen", &value, "must use another port than listen");
     }
+    if config.advertise.is_empty()
+        && config.listen.ip().is_unspecified()
+        && kontiki_config::primary_address().is_loopback()
+    {
+        findings.warnings.push(
+            "this machine has no default route, so its address cannot be detected; \
+             set advertise and advertise-peer, or pods and other replicas may not reach this one"
+                .to_owned(),
+        );
+    }
     if config.node_port_first == 0 {
         findings.add("node-port-first", "0", "must be at least 1");
     }
@@ -80,6 +92,19 @@ pub fn server(config: &ServerConfig) -> Findings {
     findings.replicas(&[], config.join.as_ref());
     findings.initial_members(config);
     findings
+}
+
+/// Checks the networks of a new local cluster, so that a mistake is found before the cluster's files exist.
+pub fn networks(cluster_cidr: &str, service_cidr: &str) -> Result<()> {
+    let config = ServerConfig {
+        cluster_cidr: cluster_cidr.to_owned(),
+        service_cidr: service_cidr.to_owned(),
+        ..ServerConfig::default()
+    };
+    let mut findings = Findings::default();
+    findings.networks(&config);
+    findings.ensure_valid()?;
+    config.complete().map(drop)
 }
 
 /// Checks the config of a node. A cleanup is never refused.
@@ -91,6 +116,16 @@ pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
     for (key, address) in [("node-address", ipv4), ("node-ipv6-address", ipv6)] {
         if let Some(address) = address {
             findings.check(key, &address.to_string(), check_ip(address));
+        }
+    }
+    if let Some(name) = &config.node_interface {
+        findings.check("node-interface", name, check_interface(name));
+        if config.node_address.is_some() {
+            findings.add(
+                "node-interface",
+                name,
+                "cannot be combined with node-address",
+            );
         }
     }
     if config.ingress_http_port != 0 && config.ingress_http_port == config.ingress_https_port {
@@ -112,6 +147,15 @@ pub fn gateway(config: &GatewayConfig) -> Findings {
     findings.listen("listen", config.listen);
     findings.hosts(&config.hosts);
     findings
+}
+
+/// The kernel's rules for the name of an interface.
+fn check_interface(name: &str) -> Result<(), &'static str> {
+    let is_forbidden = |it: char| it.is_whitespace() || it == '/' || it == ':';
+    if (1..nix::libc::IFNAMSIZ).contains(&name.len()) && !name.contains(is_forbidden) {
+        return Ok(());
+    }
+    Err("must be the name of one interface, such as eth0")
 }
 
 fn share_a_port(a: SocketAddr, b: SocketAddr) -> bool {
@@ -161,6 +205,9 @@ impl Findings {
             tracing::error!(
                 "{problem}; starting anyway, because the cluster may have run with this value before"
             );
+        }
+        for warning in &self.warnings {
+            tracing::warn!("{warning}");
         }
         if let Some(dir) = self.data_dir
             && is_clean
@@ -343,6 +390,13 @@ mod tests {
         let found = problems(agent(&config, false));
         assert!(found.contains("servers"), "{found}");
         assert!(found.contains("node-address"), "{found}");
+        for text in [
+            "node-interface = 'eth0 eth1'",
+            "node-interface = 'eth0'\nnode-address = '192.0.2.1'",
+        ] {
+            let found = problems(agent(&toml::from_str(text).unwrap(), false));
+            assert!(found.starts_with("invalid node-interface"), "{found}");
+        }
         let config = toml::from_str("servers = ['https://a:1']\nhosts = ['a b']").unwrap();
         let found = problems(gateway(&config));
         assert!(found.contains("servers"), "{found}");

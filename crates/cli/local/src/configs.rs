@@ -149,7 +149,11 @@ fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
         servers: servers.collect(),
         data_dir: layout.data(&node_name),
         docker_host: docker::host(),
-        node_address: Some(kontiki_config::primary_address()),
+        node_address: settings.host.node_address,
+        node_ipv6_address: settings.host.node_ipv6_address,
+        node_interface: settings.host.node_interface.clone(),
+        mtu: settings.host.mtu,
+        resolv_conf: settings.host.resolv_conf.clone(),
         // Users of a local cluster expect its ports on localhost.
         localhost_ports: true,
         ingress_http_port: settings.ingress_ports.0,

@@ -4,5 +4,6 @@ pub mod configs;
 pub mod docker;
 pub mod images;
 pub mod layout;
+pub mod networks;
 pub mod process;
 pub mod settings;

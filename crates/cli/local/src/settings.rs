@@ -1,11 +1,14 @@
 //! The settings that a local cluster was created with. They are stored, so that a later `up` starts the same cluster.
 
 use std::io::ErrorKind;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::random::{Random as _, SystemRandom};
 use serde::{Deserialize, Serialize};
+
+use crate::networks::{self, UsedNetworks};
 
 /// The size, ports and networks of a local cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,6 +30,28 @@ pub struct Settings {
     /// Ports of the nodes for Ingresses and Gateways: HTTP, HTTPS.
     #[serde(default = "usual_ingress_ports")]
     pub ingress_ports: (u16, u16),
+    /// Left out of the file while it is empty, because older versions refuse unknown keys.
+    #[serde(default, skip_serializing_if = "HostSettings::is_empty")]
+    pub host: HostSettings,
+}
+
+/// What the user has stated about this machine. Whatever is `None` is detected.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+pub struct HostSettings {
+    pub node_address: Option<Ipv4Addr>,
+    pub node_ipv6_address: Option<Ipv6Addr>,
+    pub node_interface: Option<String>,
+    /// Where pods reach the API.
+    pub pod_api_address: Option<Ipv4Addr>,
+    pub mtu: Option<u32>,
+    pub resolv_conf: Option<PathBuf>,
+}
+
+impl HostSettings {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 fn usual_ingress_ports() -> (u16, u16) {
@@ -35,10 +60,24 @@ fn usual_ingress_ports() -> (u16, u16) {
 
 /// Distance between the ports of two replicas, starting at the shared one.
 const PORT_STEP: u16 = 10;
+/// Prefix length of the pod network of one node.
+const NODE_PREFIX_BITS: u8 = 24;
 
 impl Settings {
-    /// Chooses ports from `base` upward, or free ones for 0, and checks that they are free.
+    /// Chooses free networks, and ports from `base` upward or any for 0, and checks that the ports are free.
     pub fn choose(cluster_id: String, servers: u32, nodes: u32, base: u16) -> Result<Self> {
+        let networks = UsedNetworks::read().choose(None, None)?;
+        Self::choose_ports(cluster_id, servers, nodes, base, networks)
+    }
+
+    /// Like [`Self::choose`], with a given pod and Service network.
+    pub fn choose_ports(
+        cluster_id: String,
+        servers: u32,
+        nodes: u32,
+        base: u16,
+        (cluster_cidr, service_cidr): (String, String),
+    ) -> Result<Self> {
         if !matches!(servers, 1 | 3 | 5 | 7) {
             bail!(
                 "--servers must be 1, 3, 5 or 7: an even number tolerates no more failures than the odd one below it"
@@ -52,7 +91,6 @@ impl Settings {
                 .map(|p| (p, p + 1));
             (base, ports.collect(), usual_ingress_ports())
         };
-        let (cluster_cidr, service_cidr) = free_networks()?;
         let settings = Self {
             cluster_id,
             servers,
@@ -62,12 +100,13 @@ impl Settings {
             cluster_cidr,
             service_cidr,
             ingress_ports,
+            host: HostSettings::default(),
         };
         settings.check_free()?;
         Ok(settings)
     }
 
-    /// Adds IPv6 networks: unique local addresses (RFC 4193) that are derived from the cluster id.
+    /// Adds the IPv6 networks that are missing: unique local addresses (RFC 4193) that are derived from the cluster id.
     pub fn with_ipv6(mut self) -> Self {
         let id = format!("{:0>10}", self.cluster_id);
         let id = id
@@ -75,9 +114,30 @@ impl Settings {
             .filter(|id| id.bytes().all(|it| it.is_ascii_hexdigit()));
         let id = id.unwrap_or("0000000000");
         let prefix = format!("fd{}:{}:{}", &id[..2], &id[2..6], &id[6..]);
-        self.cluster_cidr = format!("{},{prefix}::/56", self.cluster_cidr);
-        self.service_cidr = format!("{},{prefix}:ff00::/112", self.service_cidr);
+        for (cidrs, rest) in [
+            (&mut self.cluster_cidr, "::/56"),
+            (&mut self.service_cidr, ":ff00::/112"),
+        ] {
+            if !cidrs.contains(',') {
+                *cidrs = format!("{cidrs},{prefix}{rest}");
+            }
+        }
         self
+    }
+
+    /// Fails if the pod network is too small for the nodes.
+    pub fn check_room(&self) -> Result<()> {
+        let (cidr, nodes) = (&self.cluster_cidr, self.nodes);
+        let bits =
+            networks::ipv4(cidr).and_then(|it| NODE_PREFIX_BITS.checked_sub(it.prefix_len()));
+        let room = bits.map_or(0, |bits| 1_u32 << bits);
+        if nodes > room {
+            bail!(
+                "the pod network {cidr} has room for {room} of {nodes} nodes, because each needs a /{NODE_PREFIX_BITS}; \
+                 create the cluster with a larger --cluster-cidr"
+            );
+        }
+        Ok(())
     }
 
     /// Fails with advice when one of the ports is taken.
@@ -118,46 +178,6 @@ pub fn check_free(address: SocketAddr) -> Result<()> {
 
 pub fn loopback(port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::LOCALHOST, port))
-}
-
-/// The second octets of the candidate networks. The first candidates are the usual defaults.
-const POD_OCTETS: std::ops::RangeInclusive<u8> = 244..=254;
-const SERVICE_OCTET: u8 = 96;
-
-/// Networks for which this machine has no route yet, because two clusters on one machine must not share addresses.
-fn free_networks() -> Result<(String, String)> {
-    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    choose_networks(&routed_networks(&routes)).context(
-        "all networks from 10.244.0.0/16 to 10.254.0.0/16 are in use on this machine; stop another cluster first",
-    )
-}
-
-fn choose_networks(routed: &[(u32, u32)]) -> Option<(String, String)> {
-    let free = |octet: u8| {
-        let network = u32::from(Ipv4Addr::new(10, octet, 0, 0));
-        routed.iter().all(|(other, mask)| {
-            let common = mask & u32::from(Ipv4Addr::new(255, 255, 0, 0));
-            network & common != other & common
-        })
-    };
-    let pods = POD_OCTETS;
-    let mut pairs = pods.map(|octet| (octet, SERVICE_OCTET + (octet - POD_OCTETS.start())));
-    let (pods, services) = pairs.find(|(pods, services)| free(*pods) && free(*services))?;
-    Some((format!("10.{pods}.0.0/16"), format!("10.{services}.0.0/16")))
-}
-
-/// Destinations and masks from `/proc/net/route` (hexadecimal, in native byte order), except for default routes.
-fn routed_networks(routes: &str) -> Vec<(u32, u32)> {
-    let number = |field: Option<&str>| {
-        u32::from_str_radix(field?, 16)
-            .ok()
-            .map(|number| u32::from_be_bytes(number.to_ne_bytes()))
-    };
-    let network = |line: &str| {
-        let mut fields = line.split_whitespace();
-        Some((number(fields.nth(1))?, number(fields.nth(5))?)).filter(|(_, mask)| *mask != 0)
-    };
-    routes.lines().skip(1).filter_map(network).collect()
 }
 
 /// The range for random ports. It lies below the NodePorts and the ephemeral ports, which could take a replica's port while it
@@ -213,17 +233,27 @@ mod tests {
     }
 
     #[test]
-    fn routed_networks_are_skipped() {
-        assert_eq!(choose_networks(&[]).unwrap().0, "10.244.0.0/16");
-        let routes = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\n\
-                      eth0\t00000000\t010200C0\t3\t0\t0\t0\t00000000\t0\t0\t0\n\
-                      ktk1\t0001F40A\t00000000\t1\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
-        let routed = routed_networks(routes);
-        assert_eq!(routed, [(0x0AF4_0100, 0xFFFF_FF00)]);
-        let (pods, services) = choose_networks(&routed).unwrap();
-        assert_eq!(pods, "10.245.0.0/16");
-        assert_eq!(services, "10.97.0.0/16");
-        assert!(choose_networks(&[(0x0A00_0000, 0xFF00_0000)]).is_none());
+    fn settings_without_overrides_stay_readable_for_older_versions() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.toml");
+        let mut settings = Settings::choose("c".into(), 1, 1, 0).unwrap();
+        for interface in [None, Some("wlan0".to_owned())] {
+            let has_table = interface.is_some();
+            settings.host.node_interface = interface;
+            kontiki_config::save(&path, &settings).unwrap();
+            let text = std::fs::read_to_string(&path).unwrap();
+            assert_eq!(text.contains("[host]"), has_table, "{text}");
+            assert_eq!(kontiki_config::load::<Settings>(&path).unwrap(), settings);
+        }
+    }
+
+    #[test]
+    fn every_node_needs_a_part_of_the_pod_network() {
+        let mut settings = Settings::choose("c".into(), 1, 2, 0).unwrap();
+        settings.cluster_cidr = "172.30.0.0/23".into();
+        settings.check_room().unwrap();
+        settings.nodes = 3;
+        assert!(settings.check_room().is_err());
     }
 
     #[test]

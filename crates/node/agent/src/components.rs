@@ -1,6 +1,5 @@
 //! Builds the components of an agent, and hands each of them the others that it uses.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -8,7 +7,7 @@ use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_network::PodNetwork;
 use kontiki_network::hollow::Hollow;
-use kontiki_network::linux::{Linux, routes};
+use kontiki_network::linux::Linux;
 use kontiki_runtime::Runtime;
 use tokio::sync::watch;
 
@@ -30,13 +29,14 @@ use crate::node_status::StatusReporter;
 use crate::pods::admission::PodAdmitter;
 use crate::pods::eviction::EvictionManager;
 use crate::pods::worker::WorkerDeps;
+use crate::reachability::NetworkProbe;
 use crate::session::SessionDeps;
 use crate::session::api_client::ApiClient;
 use crate::session::outbox::Outbox;
 use crate::streams::StreamServer;
 use crate::volumes::VolumeManager;
 use crate::volumes::tokens::TokenManager;
-use crate::{hollow, machine};
+use crate::{hollow, machine, node_address};
 
 /// Builds a component from clones of the named variables, or of the named fields of `self`. State that it owns follows a `;`.
 macro_rules! wire {
@@ -83,7 +83,7 @@ impl Components {
                     network
                 })
             }
-            NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip))),
+            NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip()))),
         };
         let log_dir = node.writes_files.then(|| log_links::ROOT.into());
         let runtime = Arc::clone(&config.runtime);
@@ -134,7 +134,8 @@ impl Components {
             Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes });
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
-            StatusReporter: node, runtime, outbox, pressure, csi, ingress, network, is_shutting_down
+            StatusReporter: node, runtime, outbox, pressure, csi, ingress, network, is_shutting_down;
+            reachability: watch::Sender::new(None)
         });
         let workers = Arc::new(wire! {
             WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, devices;
@@ -170,6 +171,15 @@ impl Components {
         wire! { PluginWatcher: self => node, cache, csi, devices, api_client }
     }
 
+    pub fn network_probe(&self) -> NetworkProbe {
+        NetworkProbe {
+            network: Arc::clone(&self.network),
+            events: Arc::clone(&self.events),
+            api_client: Arc::clone(&self.api_client),
+            reachability: self.status.reachability.clone(),
+        }
+    }
+
     pub fn session_deps(&self) -> SessionDeps {
         wire! { SessionDeps: self => node, cache, outbox, tokens, api_client, network, ingress, status, streams }
     }
@@ -183,26 +193,13 @@ pub async fn node_info(
     random: Arc<dyn Random>,
 ) -> Result<NodeInfo, Error> {
     let is_hollow = config.network == NetworkConfig::Hollow;
-    let ip = match config.node_ip {
-        Some(ip) => ip,
-        None => routes::default_address::<Ipv4Addr>()
-            .await
-            .ok()
-            .flatten()
-            .ok_or(Error::NoAddress)?,
-    };
-    let ipv6 = match config.node_ipv6 {
-        None => routes::default_address::<Ipv6Addr>().await.ok().flatten(),
-        configured => configured,
-    };
     let capacity = config
         .capacity
         .unwrap_or_else(|| machine::capacity(&config.data_dir));
     Ok(NodeInfo {
         name: config.node_name.clone(),
         cluster_id,
-        ip,
-        ipv6,
+        addresses: watch::Sender::new(node_address::initial(config).await?),
         capacity,
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,

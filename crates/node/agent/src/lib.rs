@@ -24,11 +24,13 @@ mod ingress;
 mod machine;
 mod network;
 mod node;
+mod node_address;
 mod node_pressure;
 mod node_status;
 mod pod;
 mod pods;
 mod probes;
+mod reachability;
 mod session;
 mod stats;
 mod streams;
@@ -53,6 +55,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::components::{Components, node_info};
 use crate::pods::{PodManager, shutdown, static_pods};
+use crate::reachability::Reachability;
 use crate::task::AbortOnDrop;
 
 pub struct Agent;
@@ -103,6 +106,7 @@ impl Agent {
             AbortOnDrop(spawn(TaskKind::Agent, agent.plugin_watcher().run())),
             AbortOnDrop(spawn(TaskKind::Agent, static_pods)),
         ];
+        let _host_tasks = watch_host(&config, &agent, &pods);
         let ingress = Arc::clone(&agent.ingress).run(
             Arc::clone(&agent.cache),
             config.ingress,
@@ -132,6 +136,11 @@ impl Agent {
         let Some(cluster_id) = read_cluster_id(config)? else {
             return Ok(());
         };
+        // A cleanup needs no address, and must work after the interface has gone.
+        let config = &AgentConfig {
+            node_interface: None,
+            ..config.clone()
+        };
         let node = node_info(
             config,
             cluster_id,
@@ -146,6 +155,35 @@ impl Agent {
         engine.map_err(|error| Error::Cleanup(error.to_string()))?;
         network.map_err(|error| Error::Cleanup(error.to_string()))
     }
+}
+
+/// Starts the tasks that follow the machine's addresses and probe the pod network. A hollow node has neither.
+fn watch_host(
+    config: &AgentConfig,
+    agent: &Components,
+    pods: &Arc<PodManager>,
+) -> Vec<AbortOnDrop> {
+    let NetworkConfig::Linux { plugins, .. } = &config.network else {
+        return Vec::new();
+    };
+    let addresses = node_address::follow(
+        config.clone(),
+        Arc::clone(&agent.network),
+        Arc::clone(&agent.events),
+        Arc::clone(pods),
+    );
+    let mut tasks = vec![AbortOnDrop(spawn(TaskKind::Network, addresses))];
+    let reachability = if plugins.is_some() {
+        Reachability::not_probed("CNI plugins provide it")
+    } else {
+        Reachability::healthy()
+    };
+    agent.status.reachability.send_replace(Some(reachability));
+    if plugins.is_none() {
+        let probes = agent.network_probe().run();
+        tasks.push(AbortOnDrop(spawn(TaskKind::Network, probes)));
+    }
+    tasks
 }
 
 /// Asks a server for the id of its cluster. Returns `None` if the agent is stopped first.

@@ -10,6 +10,7 @@ use kontiki_base::random::Random;
 use kontiki_network::DualStackCidr;
 use kontiki_proto::node::Welcome;
 use kontiki_runtime::labels;
+use tokio::sync::watch;
 
 use crate::config::{Capacity, Thresholds};
 
@@ -45,13 +46,19 @@ fn parse_setting<T: FromStr<Err: std::fmt::Display>>(name: &str, text: &str) -> 
         .ok()
 }
 
-/// The facts about this node that do not change while the agent runs.
+/// The addresses at which other nodes reach this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NodeAddresses {
+    pub ip: Ipv4Addr,
+    /// Only used in a dual-stack cluster.
+    pub ipv6: Option<Ipv6Addr>,
+}
+
+/// The facts about this node. Only its addresses change while the agent runs.
 pub struct NodeInfo {
     pub name: String,
     pub cluster_id: String,
-    pub ip: Ipv4Addr,
-    /// The machine's IPv6 address. It is only used in a dual-stack cluster.
-    pub ipv6: Option<Ipv6Addr>,
+    pub addresses: watch::Sender<NodeAddresses>,
     /// Total resources of the node (`status.capacity`).
     pub capacity: Capacity,
     /// Capacity minus system reservations and eviction thresholds.
@@ -67,6 +74,14 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
+    pub fn ip(&self) -> Ipv4Addr {
+        self.addresses.borrow().ip
+    }
+
+    pub fn ipv6(&self) -> Option<Ipv6Addr> {
+        self.addresses.borrow().ipv6
+    }
+
     pub fn label_selector(&self) -> Vec<(&'static str, String)> {
         vec![
             (labels::CLUSTER, self.cluster_id.clone()),

@@ -1,7 +1,7 @@
 //! Builds the Node object that the agent registers, and reports changes of its status.
 
 use std::collections::BTreeSet;
-use std::net::Ipv6Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time::rfc3339;
 use kontiki_routes::NODE_CONDITION;
+use kontiki_routes::reachability::POD_NETWORK_CONDITION;
 use kontiki_runtime::images::architecture;
 use kontiki_runtime::{Image, Info, Runtime};
 use serde_json::{Value, json};
@@ -21,6 +22,7 @@ use crate::ingress::{Ingress, IngressCondition};
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
+use crate::reachability::Reachability;
 use crate::session::outbox::Outbox;
 use crate::{machine, node_pressure};
 
@@ -45,6 +47,7 @@ pub struct StatusReporter {
     pub ingress: Arc<Ingress>,
     pub network: Arc<NetworkManager>,
     pub is_shutting_down: watch::Sender<bool>,
+    pub reachability: watch::Sender<Option<Reachability>>,
 }
 
 impl StatusReporter {
@@ -78,7 +81,9 @@ impl StatusReporter {
                 BTreeSet::new()
             },
             ingress: self.ingress.condition(),
+            ip: self.node.ip(),
             ipv6: self.network.node_ipv6(),
+            reachability: self.reachability.borrow().clone(),
         }
     }
 
@@ -95,6 +100,8 @@ impl StatusReporter {
         }
         let mut shutdown = self.is_shutting_down.subscribe();
         let mut network = self.network.error.subscribe();
+        let mut addresses = self.node.addresses.subscribe();
+        let mut reachability = self.reachability.subscribe();
         for n_checks in 1_u64.. {
             tokio::select! {
                 () = tokio::time::sleep(PERIOD) => {}
@@ -102,6 +109,8 @@ impl StatusReporter {
                 () = self.csi.changed.notified() => {}
                 Ok(()) = shutdown.changed() => {}
                 Ok(()) = network.changed() => {}
+                Ok(()) = addresses.changed() => {}
+                Ok(()) = reachability.changed() => {}
             }
             let images = (!n_checks.is_multiple_of(IMAGES_EVERY)).then(|| last.images.clone());
             let now = self.health(last.info.clone(), images).await;
@@ -145,8 +154,7 @@ impl StatusReporter {
 
     pub fn status(&self, config: &AgentConfig, health: &Health, now_ms: u64) -> Value {
         let hollow = !self.node.writes_files;
-        let mut addresses =
-            vec![json!({ "type": "InternalIP", "address": self.node.ip.to_string() })];
+        let mut addresses = vec![json!({ "type": "InternalIP", "address": health.ip.to_string() })];
         let ipv6 = health.ipv6.map(|ip| ip.to_string());
         addresses.extend(ipv6.map(|ip| json!({ "type": "InternalIP", "address": ip })));
         addresses.push(json!({ "type": "Hostname", "address": self.node.name }));
@@ -190,8 +198,11 @@ pub struct Health {
     pub volumes_in_use: BTreeSet<String>,
     /// `None` if the ingress proxy is disabled.
     pub ingress: Option<IngressCondition>,
+    pub ip: Ipv4Addr,
     /// The node's IPv6 address, once the cluster is known to be dual-stack.
     pub ipv6: Option<Ipv6Addr>,
+    /// `None` on a hollow node.
+    pub reachability: Option<Reachability>,
 }
 
 fn largest(mut images: Vec<Image>) -> Vec<Image> {
@@ -269,7 +280,15 @@ fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -
         condition("Ready", health.not_ready.is_none(), ready.0, ready.1),
     ];
     let ingress = ingress.map(|it| condition(NODE_CONDITION, it.is_true, it.reason, &it.message));
-    all.into_iter().chain(ingress).collect()
+    let pod_network = health.reachability.as_ref().map(|it| {
+        let is_true = it.is_reachable == Some(true);
+        let mut reachable = condition(POD_NETWORK_CONDITION, is_true, it.reason, &it.message);
+        if it.is_reachable.is_none() {
+            reachable["status"] = "Unknown".into();
+        }
+        reachable
+    });
+    all.into_iter().chain(ingress).chain(pod_network).collect()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Serves `healthCheckNodePort`, on which load balancers check whether a Service has endpoints on this node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,41 +20,41 @@ const REQUEST_BYTES: usize = 4096;
 const CHECKS: usize = 64;
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The health check listeners, by port.
+/// The health check listeners, by address and port.
 #[derive(Default)]
-pub struct HealthChecks(BTreeMap<u16, (ServiceName, JoinHandle<()>)>);
+pub struct HealthChecks(BTreeMap<SocketAddrV4, (ServiceName, JoinHandle<()>)>);
 
 impl HealthChecks {
     /// Opens and closes listeners to match the catalog.
     pub async fn follow(&mut self, node_ip: Ipv4Addr, catalog: &Arc<RwLock<Catalog>>) {
-        let desired: BTreeMap<u16, ServiceName> = {
+        let desired: BTreeMap<SocketAddrV4, ServiceName> = {
             let catalog = catalog.read();
             let checked = catalog.all().filter_map(|service| {
                 let port = service.health_check_port?;
-                Some((port, service.name.clone()))
+                Some((SocketAddrV4::new(node_ip, port), service.name.clone()))
             });
             checked.collect()
         };
-        self.0.retain(|port, (name, task)| {
-            let stays = desired.get(port) == Some(&*name);
+        self.0.retain(|address, (name, task)| {
+            let stays = desired.get(address) == Some(&*name);
             if !stays {
                 task.abort();
             }
             stays
         });
-        for (port, name) in desired {
-            if self.0.contains_key(&port) {
+        for (address, name) in desired {
+            if self.0.contains_key(&address) {
                 continue;
             }
-            match TcpListener::bind((node_ip, port)).await {
+            match TcpListener::bind(address).await {
                 Ok(listener) => {
                     let serve = serve(listener, name.clone(), Arc::clone(catalog));
                     self.0
-                        .insert(port, (name, spawn(TaskKind::Listener, serve)));
+                        .insert(address, (name, spawn(TaskKind::Listener, serve)));
                 }
                 // Another agent on this machine may use the port.
                 Err(error) => {
-                    tracing::warn!(%error, port, service = %name, "failed to open the health check port of a Service")
+                    tracing::warn!(%error, %address, service = %name, "failed to open the health check port of a Service")
                 }
             }
         }

@@ -29,7 +29,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 pub struct Localhost(BTreeMap<u16, Forwarder>);
 
 struct Forwarder {
-    node_port: u16,
+    /// The NodePort.
+    to: SocketAddr,
     /// None while another program has the port.
     listener: Option<JoinHandle<()>>,
 }
@@ -39,7 +40,8 @@ impl Localhost {
     pub fn follow(&mut self, node: Ipv4Addr, catalog: &Catalog) {
         let desired = published(catalog);
         self.0.retain(|port, forwarder| {
-            let stays = desired.get(port) == Some(&forwarder.node_port);
+            let to = desired.get(port).map(|port| (node, *port).into());
+            let stays = to == Some(forwarder.to);
             if !stays {
                 forwarder.close();
             }
@@ -50,11 +52,9 @@ impl Localhost {
             if existing.is_some_and(|forwarder| forwarder.listener.is_some()) {
                 continue;
             }
+            let to = (node, node_port).into();
             let listener = match listen(port) {
-                Ok(listener) => {
-                    let serve = serve(listener, (node, node_port).into());
-                    Some(spawn(TaskKind::Listener, serve))
-                }
+                Ok(listener) => Some(spawn(TaskKind::Listener, serve(listener, to))),
                 // This is tried again with each update, but only reported once.
                 Err(error) => {
                     if existing.is_none() {
@@ -63,11 +63,7 @@ impl Localhost {
                     None
                 }
             };
-            let forwarder = Forwarder {
-                node_port,
-                listener,
-            };
-            self.0.insert(port, forwarder);
+            self.0.insert(port, Forwarder { to, listener });
         }
     }
 }
@@ -185,6 +181,10 @@ mod tests {
             client.read_to_string(&mut received).await.unwrap();
             assert_eq!(received, "pingpong");
         }
+
+        let moved = Ipv4Addr::new(127, 0, 0, 3);
+        localhost.follow(moved, &catalog(port, node_port, true));
+        assert_eq!(localhost.0[&port].to, (moved, node_port).into());
 
         localhost.follow(NODE, &catalog(port, node_port, false));
         assert!(localhost.0.is_empty());

@@ -1,6 +1,7 @@
 //! `kontiki status`: an overview of replicas, nodes and pods.
 
 mod backup;
+mod pod_network;
 
 use anyhow::Result;
 use kontiki_client::grpc;
@@ -10,6 +11,7 @@ use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
 use serde_json::json;
 
 use self::backup::BackupStatus;
+use self::pod_network::PodNetworkStatus;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -29,6 +31,8 @@ pub async fn run(args: Args) -> Result<()> {
     let free = kontiki_grpc::free_space::read(status.metadata());
     let status = status.into_inner();
     let backup = BackupStatus::get(&client_config).await?;
+    let (n_nodes, has_leader) = (status.n_nodes, status.leader_id != 0);
+    let pod_network = PodNetworkStatus::get(&client_config, n_nodes, has_leader).await;
     if args.json {
         output::json(&json!({
             "clusterId": status.cluster_id,
@@ -45,6 +49,7 @@ pub async fn run(args: Args) -> Result<()> {
             "pods": status.n_pods,
             "podsRunning": status.n_pods_running,
             "backup": backup.to_json(),
+            "podNetwork": pod_network.to_json(),
         }));
         return Ok(());
     }
@@ -60,6 +65,9 @@ pub async fn run(args: Args) -> Result<()> {
     }
     backup.print();
     println!("nodes {} of {} ready", status.n_nodes_ready, status.n_nodes);
+    for line in pod_network.lines() {
+        println!("{line}");
+    }
     println!(
         "pods {} of {} running\n",
         status.n_pods_running, status.n_pods

@@ -1,5 +1,7 @@
 //! `kontiki up`: starts a whole cluster on this machine, as separate processes.
 
+mod host;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::pin;
@@ -14,12 +16,16 @@ use kontiki_client::kubeconfig;
 use kontiki_io::files;
 use kontiki_io::output::Progress;
 use kontiki_local::layout::Layout;
+use kontiki_local::networks::UsedNetworks;
 use kontiki_local::process::Process;
 use kontiki_local::settings::{Settings, check_free, loopback};
 use kontiki_local::{configs, docker, process};
 use kontiki_server::process::shutdown_signal;
 use serde_json::Value;
 use tokio::time::timeout;
+
+use self::host::HostArgs;
+use crate::preflight;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -28,7 +34,7 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// The last object that controllers create in a new cluster, because its CRD has to be established first.
 const GATEWAY_CLASS: &str = "/apis/gateway.networking.k8s.io/v1/gatewayclasses/kontiki";
 
-#[derive(Debug, clap::Args)]
+#[derive(Debug, Default, clap::Args)]
 pub struct Args {
     /// Number of control plane replicas: 1, 3, 5 or 7 [default: 3, or as before]
     #[arg(long)]
@@ -48,6 +54,15 @@ pub struct Args {
     /// API port; each replica's own ports follow in steps of ten. 0 chooses free ports [default: 6443, or as before]
     #[arg(long, value_parser = clap::value_parser!(u16).range(..=MAX_PORT))]
     port: Option<u16>,
+    /// Network of pods, optionally followed by a comma and an IPv6 network; cannot be changed later [default: a free /16 from
+    /// 10.244.0.0/16 upward]
+    #[arg(long, value_name = "CIDR")]
+    cluster_cidr: Option<String>,
+    /// The same for Services [default: a free /16 from 10.96.0.0/16 upward]
+    #[arg(long, value_name = "CIDR")]
+    service_cidr: Option<String>,
+    #[command(flatten)]
+    host: HostArgs,
 }
 
 /// The number of /24 networks in the cluster's /16.
@@ -74,12 +89,9 @@ pub async fn run(args: Args) -> Result<()> {
     } else {
         existing_settings(&args, &layout)?
     };
-    let mut pod_listen = None;
-    if settings.nodes > 0 {
-        pod_listen = docker::bridge_address(&docker::host())
-            .await
-            .map(|address| SocketAddr::from((address, settings.port)));
-    }
+    settings.check_room()?;
+    host::check(&settings.host)?;
+    let pod_listen = pod_listen(&settings).await;
     if let Some(address) = pod_listen
         && is_down(&layout)
     {
@@ -123,6 +135,20 @@ pub async fn run(args: Args) -> Result<()> {
     Ok(())
 }
 
+/// Where the replicas listen for pods. Docker's bridge keeps its address on whichever network the machine is.
+async fn pod_listen(settings: &Settings) -> Option<SocketAddr> {
+    let mut address = settings.host.pod_api_address;
+    if address.is_none() && settings.nodes > 0 {
+        address = docker::bridge_address(&docker::host()).await;
+        if address.is_none() {
+            println!(
+                "Docker's default bridge has no address here, so pods cannot reach the API. Choose one with --pod-api-address."
+            );
+        }
+    }
+    address.map(|address| SocketAddr::from((address, settings.port)))
+}
+
 /// Whether the cluster has nodes or will get some, as new clusters do by default.
 fn will_have_nodes(args: &Args, layout: &Layout) -> Result<bool> {
     if let Some(nodes) = args.nodes {
@@ -140,24 +166,51 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     let cluster_id = kontiki_pki::random_hex(8);
     let (servers, nodes) = (args.servers.unwrap_or(3), args.nodes.unwrap_or(1));
     let port = args.port.unwrap_or(DEFAULT_PORT);
-    let mut settings = Settings::choose(cluster_id, servers, nodes, port)?;
-    if args.ipv6 {
+    let used = UsedNetworks::read();
+    let networks = used.choose(args.cluster_cidr.as_deref(), args.service_cidr.as_deref())?;
+    let has_ipv6 = networks.0.contains(',') || networks.1.contains(',');
+    let mut settings = Settings::choose_ports(cluster_id, servers, nodes, port, networks)?;
+    if args.ipv6 || has_ipv6 {
         settings = settings.with_ipv6();
     }
+    preflight::networks(&settings.cluster_cidr, &settings.service_cidr)?;
+    for (flag, given, cidr) in [
+        ("--cluster-cidr", &args.cluster_cidr, &settings.cluster_cidr),
+        ("--service-cidr", &args.service_cidr, &settings.service_cidr),
+    ] {
+        if let Some(route) = used
+            .shadowed_route(cidr)
+            .filter(|_| given.is_none() && nodes > 0)
+        {
+            println!(
+                "The cluster takes {cidr} out of this machine's route to {route}. If you need hosts there, create it with another {flag}."
+            );
+        }
+    }
+    settings.host = args.host.apply_to(&settings.host);
     Ok(settings)
 }
 
-/// The settings of an existing cluster. Only the number of nodes can be increased.
+/// The settings of an existing cluster. The number of nodes can be increased, and what is stated about the host can change.
 fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     Process::adopt_orphans(layout)?;
     let mut settings: Settings = kontiki_config::load(&layout.settings())?;
     let (servers, nodes, port) = (settings.servers, settings.nodes, settings.port);
+    // The flag may lack the IPv6 network that `--ipv6` has added.
+    let differs = |given: &Option<String>, stored: &str| {
+        let given = given.as_deref();
+        given.is_some_and(|it| it != stored && Some(it) != stored.split(',').next())
+    };
     let difference = if args.servers.is_some_and(|it| it != servers) {
         Some(format!("{servers} replicas"))
     } else if args.nodes.is_some_and(|it| it < nodes) {
         Some(format!("{nodes} nodes, which cannot be reduced"))
     } else if args.port.is_some_and(|it| it != 0 && it != port) {
         Some(format!("port {port}"))
+    } else if differs(&args.cluster_cidr, &settings.cluster_cidr) {
+        Some(format!("the pod network {}", settings.cluster_cidr))
+    } else if differs(&args.service_cidr, &settings.service_cidr) {
+        Some(format!("the Service network {}", settings.service_cidr))
     } else {
         (args.ipv6 && !settings.cluster_cidr.contains(',')).then(|| "no IPv6".to_owned())
     };
@@ -168,9 +221,16 @@ fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
         );
     }
     settings.nodes = args.nodes.unwrap_or(nodes);
+    let host = args.host.apply_to(&settings.host);
     if is_down(layout) {
         settings.check_free()?;
+    } else if host != settings.host {
+        bail!(
+            "the cluster in {} runs with other settings; stop it with `kontiki down`, which keeps its data, and try again",
+            layout.dir().display()
+        );
     }
+    settings.host = host;
     Ok(settings)
 }
 
@@ -332,12 +392,8 @@ mod tests {
         let layout = Layout::new(&dir.path().join("new"));
         let has_nodes = |nodes| {
             let args = Args {
-                servers: None,
                 nodes,
-                data_dir: None,
-                detach: false,
-                ipv6: false,
-                port: None,
+                ..Args::default()
             };
             will_have_nodes(&args, &layout).unwrap()
         };

@@ -1,0 +1,125 @@
+//! The broken paths of the pod network in the output of `kontiki status`. They are read from the conditions of the nodes.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use kontiki_client::api::ApiClient;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::json::{text, true_condition};
+use kontiki_io::output::single_line;
+use kontiki_routes::reachability::pod_network_condition;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+/// The rest of the status is most needed when the cluster is in trouble, so it does not wait longer for the nodes.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of nodes that get a line. One blocked port affects all nodes.
+const PRINTED_NODES: usize = 5;
+
+#[derive(Debug, Default)]
+pub struct PodNetworkStatus {
+    problems: Vec<Problem>,
+    /// Why the nodes could not be read.
+    error: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct Problem {
+    node: String,
+    reason: String,
+    message: String,
+    since: String,
+}
+
+impl PodNetworkStatus {
+    pub async fn get(client_config: &ClientConfig, n_nodes: u64, has_leader: bool) -> Self {
+        let mut status = Self::default();
+        if n_nodes > 0 && !has_leader {
+            status.error = Some("the cluster has no leader".to_owned());
+        } else if n_nodes > 0
+            && let Err(error) = status.read(client_config).await
+        {
+            status.error = Some(format!("{error:#}"));
+        }
+        status
+    }
+
+    async fn read(&mut self, client_config: &ClientConfig) -> Result<()> {
+        let client = ApiClient::new(client_config)?;
+        let list = client.list("/api/v1/nodes", |node| self.add(node));
+        let listed = tokio::time::timeout(LIST_TIMEOUT, list).await;
+        listed
+            .context("cannot list nodes")?
+            .context("cannot list nodes")
+    }
+
+    fn add(&mut self, node: &Value) {
+        // The last report of a node that is not ready may be out of date.
+        let condition = true_condition(node, "Ready").and(pod_network_condition(node));
+        if let Some(condition) = condition.filter(|it| it["status"] == "False") {
+            self.problems.push(Problem {
+                node: text(&node["metadata"]["name"]).to_owned(),
+                reason: text(&condition["reason"]).to_owned(),
+                message: text(&condition["message"]).to_owned(),
+                since: text(&condition["lastTransitionTime"]).to_owned(),
+            });
+        }
+    }
+
+    /// The value of the field `podNetwork`.
+    pub fn to_json(&self) -> Value {
+        json!({"problems": self.problems, "error": self.error})
+    }
+
+    /// There are none while all is well.
+    pub fn lines(&self) -> Vec<String> {
+        let mut lines = Vec::new();
+        for Problem { node, message, .. } in self.problems.iter().take(PRINTED_NODES) {
+            let line = format!("pod network is broken on {node}: {message}");
+            lines.push(single_line(&line));
+        }
+        if let n_more @ 1.. = self.problems.len().saturating_sub(PRINTED_NODES) {
+            lines.push(format!(
+                "pod network is broken on {n_more} more; `kontiki status --json` lists all nodes"
+            ));
+        }
+        if let Some(error) = &self.error {
+            lines.push(format!("pod network not checked: {}", single_line(error)));
+        }
+        lines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_routes::reachability::POD_NETWORK_CONDITION;
+
+    use super::*;
+
+    fn node(name: &str, ready: &str, reachable: &str) -> Value {
+        json!({"metadata": {"name": name}, "status": {"conditions": [
+            {"type": "Ready", "status": ready},
+            {"type": POD_NETWORK_CONDITION, "status": reachable, "reason": "TunnelBlocked",
+                "message": "port\nblocked", "lastTransitionTime": "t1"},
+        ]}})
+    }
+
+    #[test]
+    fn ready_nodes_with_a_broken_path_get_one_line_each_up_to_a_limit() {
+        let mut status = PodNetworkStatus::default();
+        for (ready, reachable) in [("True", "True"), ("True", "Unknown"), ("Unknown", "False")] {
+            status.add(&node("fine", ready, reachable));
+        }
+        assert!(status.lines().is_empty());
+        for idx in 0..PRINTED_NODES + 2 {
+            status.add(&node(&format!("n{idx}"), "True", "False"));
+        }
+        let lines = status.lines();
+        assert!(lines[0].starts_with("pod network is broken on n0: port"));
+        assert_eq!(lines.join("\n").lines().count(), PRINTED_NODES + 1);
+        assert!(lines[PRINTED_NODES].contains("2 more"));
+        let json = status.to_json();
+        assert_eq!(json["problems"][6]["node"], "n6");
+        assert_eq!(json["problems"][6]["reason"], "TunnelBlocked");
+    }
+}

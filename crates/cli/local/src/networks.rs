@@ -1,0 +1,175 @@
+//! Chooses pod and Service networks that take no addresses away from this machine.
+//!
+//! The kernel prefers the most specific route. So a network is in the way if it lies within ours, like another cluster or a LAN.
+//! A wider one, like the route of a VPN, only loses the part that ours covers.
+
+use std::net::Ipv4Addr;
+use std::ops::RangeInclusive;
+
+use anyhow::{Context as _, Result, bail};
+use ipnet::Ipv4Net;
+
+/// The second octets of the candidate networks. The first candidates are the usual defaults.
+const POD_OCTETS: RangeInclusive<u8> = 244..=254;
+const SERVICE_OCTETS: RangeInclusive<u8> = 96..=106;
+/// Shorter prefixes are no real networks, but parts of a default route, such as OpenVPN's 0.0.0.0/1 and 128.0.0.0/1.
+const MIN_PREFIX_BITS: u8 = 8;
+
+/// The IPv4 networks and addresses that this machine uses.
+#[derive(Debug, Default)]
+pub struct UsedNetworks {
+    /// The destinations of the main routing table.
+    routes: Vec<Ipv4Net>,
+    /// The machine's own addresses, and those of its gateways.
+    addresses: Vec<Ipv4Addr>,
+}
+
+impl UsedNetworks {
+    pub fn read() -> Self {
+        let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
+        let mut used = Self::parse(&routes);
+        let interfaces = nix::ifaddrs::getifaddrs().into_iter().flatten();
+        let own = interfaces.filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()));
+        used.addresses.extend(own);
+        used
+    }
+
+    /// Parses `/proc/net/route`, whose addresses are hexadecimal and in native byte order.
+    fn parse(routes: &str) -> Self {
+        let route = |line: &str| {
+            let fields: Vec<&str> = line.split_whitespace().collect();
+            let address = |idx: usize| {
+                let number = u32::from_str_radix(fields.get(idx)?, 16).ok()?;
+                Some(Ipv4Addr::from(number.to_ne_bytes()))
+            };
+            let destination = Ipv4Net::with_netmask(address(1)?, address(7)?).ok()?;
+            Some((destination, address(2)?))
+        };
+        let (mut routes, addresses): (Vec<_>, _) = routes.lines().filter_map(route).unzip();
+        routes.retain(|route| route.prefix_len() >= MIN_PREFIX_BITS);
+        Self { routes, addresses }
+    }
+
+    /// The pod and the Service network. Those that are given are checked, and the others are chosen.
+    pub fn choose(&self, pods: Option<&str>, services: Option<&str>) -> Result<(String, String)> {
+        let pods = match pods {
+            Some(given) => self.check("--cluster-cidr", given)?,
+            None => self.find("--cluster-cidr", POD_OCTETS, services.and_then(ipv4))?,
+        };
+        let services = match services {
+            Some(given) => self.check("--service-cidr", given)?,
+            None => self.find("--service-cidr", SERVICE_OCTETS, ipv4(&pods))?,
+        };
+        Ok((pods, services))
+    }
+
+    /// The narrowest route of which the networks in `cidrs` hide a part.
+    pub fn shadowed_route(&self, cidrs: &str) -> Option<Ipv4Net> {
+        self.surrounding(ipv4(cidrs)?)
+    }
+
+    fn check(&self, flag: &str, cidrs: &str) -> Result<String> {
+        kontiki_config::parse_cidrs(cidrs).with_context(|| format!("invalid {flag}"))?;
+        if let Some(conflict) = ipv4(cidrs).and_then(|network| self.conflict(network)) {
+            bail!(
+                "{flag} {cidrs} contains {conflict}, which this machine uses; choose another network"
+            );
+        }
+        Ok(cidrs.to_owned())
+    }
+
+    /// The first free /16, if possible one that no wider route covers. It does not overlap `other`.
+    fn find(
+        &self,
+        flag: &str,
+        octets: RangeInclusive<u8>,
+        other: Option<Ipv4Net>,
+    ) -> Result<String> {
+        let network = |octet| Ipv4Net::new_assert(Ipv4Addr::new(10, octet, 0, 0), 16);
+        let (first, last) = (network(*octets.start()), network(*octets.end()));
+        let is_apart = |it: &Ipv4Net| other.is_none_or(|other| !overlap(*it, other));
+        let candidates = octets.map(network).filter(is_apart);
+        let free = candidates.filter(|it| self.conflict(*it).is_none());
+        let best = free.min_by_key(|it| self.surrounding(*it).map(|route| route.prefix_len()));
+        best.map(|it| it.to_string()).with_context(|| {
+            format!(
+                "all networks from {first} to {last} are in use on this machine; stop another cluster, or choose one with {flag}"
+            )
+        })
+    }
+
+    /// A route or an address within `network`.
+    fn conflict(&self, network: Ipv4Net) -> Option<String> {
+        let route = self.routes.iter().find(|route| network.contains(*route));
+        let address = self.addresses.iter().find(|ip| network.contains(*ip));
+        let route = route.map(|route| format!("the network {route}"));
+        route.or(address.map(|ip| format!("the address {ip}")))
+    }
+
+    fn surrounding(&self, network: Ipv4Net) -> Option<Ipv4Net> {
+        let routes = self.routes.iter().filter(|route| route.contains(&network));
+        routes.max_by_key(|route| route.prefix_len()).copied()
+    }
+}
+
+fn overlap(a: Ipv4Net, b: Ipv4Net) -> bool {
+    a.contains(&b) || b.contains(&a)
+}
+
+/// The IPv4 network of a setting, which may be followed by an IPv6 network.
+pub(crate) fn ipv4(cidrs: &str) -> Option<Ipv4Net> {
+    cidrs.split(',').next()?.trim().parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn routed(routes: &[&str]) -> UsedNetworks {
+        let hex = |ip: Ipv4Addr| format!("{:08X}", u32::from_ne_bytes(ip.octets()));
+        let mut table =
+            "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\n".to_owned();
+        for route in routes {
+            let (network, gateway) = route.split_once(" via ").unwrap_or((route, "0.0.0.0"));
+            let network: Ipv4Net = network.parse().unwrap();
+            let [to, via, mask] =
+                [network.addr(), gateway.parse().unwrap(), network.netmask()].map(hex);
+            table += &format!("eth0\t{to}\t{via}\t3\t0\t0\t0\t{mask}\t0\t0\t0\n");
+        }
+        UsedNetworks::parse(&table)
+    }
+
+    #[test]
+    fn narrow_routes_are_avoided_and_wide_ones_only_if_possible() {
+        for (routes, pods, services) in [
+            (&["0.0.0.0/0 via 192.0.2.1"][..], 244, 96),
+            (&["0.0.0.0/1", "128.0.0.0/1"], 244, 96),
+            (&["10.0.0.0/8"], 244, 96),
+            (&["10.244.1.0/24", "10.96.0.0/16"], 245, 97),
+            (&["10.0.0.0/8", "10.244.0.0/15"], 246, 96),
+            (&["10.0.0.0/8", "0.0.0.0/0 via 10.244.0.1"], 245, 96),
+        ] {
+            let expected = (format!("10.{pods}.0.0/16"), format!("10.{services}.0.0/16"));
+            let chosen = routed(routes).choose(None, None).unwrap();
+            assert_eq!(chosen, expected, "{routes:?}");
+        }
+        let shadowed = |route| routed(&[route]).shadowed_route("10.244.0.0/16");
+        assert_eq!(shadowed("0.0.0.0/1"), None);
+        assert_eq!(shadowed("10.0.0.0/8"), "10.0.0.0/8".parse().ok());
+    }
+
+    #[test]
+    fn given_networks_are_checked_and_left_alone_by_the_choice() {
+        let used = routed(&["192.168.1.0/24"]);
+        let (_, services) = used.choose(Some("10.96.0.0/15"), None).unwrap();
+        assert_eq!(services, "10.98.0.0/16");
+        for (pods, expected) in [
+            ("192.168.0.0/16", "contains the network 192.168.1.0/24"),
+            ("10.0.0.0/8", "choose one with --service-cidr"),
+            ("10.1.0.0", "invalid --cluster-cidr"),
+        ] {
+            let error = used.choose(Some(pods), None).unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

@@ -1,0 +1,44 @@
+//! Tells agents which other nodes answer probes of the pod network, so that silence of the others raises no alarm.
+
+use kontiki_routes::reachability::pod_network_condition;
+use serde_json::{Value, json};
+
+/// The `status.conditions` of a node as other nodes see them: `Ready` if it is ready and answers probes, and otherwise none.
+/// They change so seldom because every change is sent to all nodes.
+pub(crate) fn conditions(node: &Value) -> Value {
+    let mut all = node["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten();
+    let is_ready = all.any(|it| it["type"] == "Ready" && it["status"] == "True");
+    let probes = pod_network_condition(node).is_some_and(|it| it["status"] != "Unknown");
+    json!((is_ready && probes).then(|| [json!({"type": "Ready", "status": "True"})]))
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_routes::reachability::POD_NETWORK_CONDITION;
+
+    use super::*;
+
+    #[test]
+    fn only_ready_nodes_whose_present_agent_probes_are_marked() {
+        for (ready, reachable, reported, is_marked) in [
+            ("True", "True", "t2", true),
+            ("True", "False", "t2", true),
+            ("True", "Unknown", "t2", false),
+            ("Unknown", "True", "t2", false),
+            ("False", "True", "t2", false),
+            // The agent has been downgraded, and has left the condition behind.
+            ("True", "True", "t1", false),
+        ] {
+            let node = json!({"status": {"conditions": [
+                {"type": "Ready", "status": ready, "lastHeartbeatTime": "t2"},
+                {"type": POD_NETWORK_CONDITION, "status": reachable, "lastHeartbeatTime": reported},
+            ]}});
+            assert_eq!(conditions(&node).is_array(), is_marked, "{node}");
+        }
+        let old = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        assert!(conditions(&old).is_null());
+    }
+}

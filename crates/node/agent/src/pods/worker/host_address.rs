@@ -1,0 +1,21 @@
+//! Gives a running pod the node's present addresses, as a kubelet does with each status.
+
+use super::Worker;
+use crate::pod::PodExt as _;
+
+impl Worker {
+    /// Containers are not restarted, so their environment keeps the old address.
+    pub(super) fn follow_host_address(&mut self) {
+        let (ip, ipv6) = (self.deps.node.ip(), self.deps.network.node_ipv6());
+        let addresses = &mut self.addresses;
+        if self.state.is_terminal || (addresses.host_ip, addresses.host_ipv6) == (ip, ipv6) {
+            return;
+        }
+        (addresses.host_ip, addresses.host_ipv6) = (ip, ipv6);
+        if self.pod.on_host_network() {
+            (addresses.pod_ip, addresses.pod_ipv6) = (Some(ip), ipv6);
+            // Probes of the lost address would fail and kill healthy containers. They start again with the new one.
+            self.probes.clear();
+        }
+    }
+}

@@ -1,0 +1,274 @@
+//! Decides when failed probes mean that a path is broken, and names the likely cause.
+
+use std::collections::BTreeMap;
+
+use kontiki_network::Path;
+use kontiki_network::linux::probe::Fault;
+
+/// A path is broken after this many failed rounds in a row, if the peer has shown that it is up.
+const FAILED_ROUNDS: u32 = 3;
+/// The same if the peer may be down. This outlasts the 40 s after which the control plane says so, which ends its probes.
+const SILENT_ROUNDS: u32 = 7;
+/// A broken path works again after this many good rounds in a row, so that a lossy one does not change the Node all the time.
+const GOOD_ROUNDS: u32 = 2;
+
+/// The node's condition about the pod network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reachability {
+    /// `None` if this node neither sends nor answers probes.
+    pub is_reachable: Option<bool>,
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl Reachability {
+    /// The message names no peers or numbers, so that it does not change with the cluster.
+    pub fn healthy() -> Self {
+        Self {
+            is_reachable: Some(true),
+            reason: "NoBrokenPath",
+            message: "no path to the pods of another node is known to be broken".to_owned(),
+        }
+    }
+
+    pub fn not_probed(why: &str) -> Self {
+        Self {
+            is_reachable: None,
+            reason: "NotProbed",
+            message: format!("the pod network is not probed: {why}"),
+        }
+    }
+}
+
+#[derive(Debug, Clone)]
+pub struct Failure {
+    pub fault: Fault,
+    pub path: Path,
+}
+
+impl Failure {
+    fn rounds_to_confirm(&self) -> u32 {
+        match self.fault {
+            Fault::Mtu { .. } | Fault::LocalForwarding => FAILED_ROUNDS,
+            Fault::RemoteForwarding | Fault::Detour { .. } | Fault::Blocked { .. } => SILENT_ROUNDS,
+        }
+    }
+
+    /// The reason of the condition, and the cause with its remedy.
+    fn explain(&self) -> (&'static str, String) {
+        let forwarding = |machine: &str| {
+            format!(
+                "a firewall on {machine} probably drops forwarded packets; \
+                 allow forwarding from and to the pod network (cluster-cidr) there"
+            )
+        };
+        let path = self.path;
+        match &self.fault {
+            Fault::Mtu {
+                lost_bytes,
+                passing_bytes,
+            } => {
+                let remedy = match passing_bytes {
+                    Some(bytes) => format!("set mtu = {bytes} in the agents' config"),
+                    None => "lower mtu in the agents' config".to_owned(),
+                };
+                let cause = format!(
+                    "small packets arrive by {path}, but those of {lost_bytes} bytes are lost, \
+                     so the MTU is too large for the network; {remedy}"
+                );
+                ("MTUTooLarge", cause)
+            }
+            Fault::LocalForwarding => ("ForwardingDropped", forwarding("this machine")),
+            Fault::RemoteForwarding => ("PeerForwardingDropped", forwarding("the other side")),
+            Fault::Detour { interface } => {
+                let cause = format!(
+                    "a route of another program sends the packets to {interface}; \
+                     exclude the pod network (cluster-cidr) from that VPN or routing rule"
+                );
+                ("RouteOverridden", cause)
+            }
+            Fault::Blocked { node_answers } => {
+                let (reason, cause) = match path.udp_port() {
+                    Some(port) => (
+                        "TunnelBlocked",
+                        format!(
+                            "nothing gets through the tunnel, so UDP port {port} is probably blocked; \
+                             open it between the nodes, in their firewalls and the cloud's"
+                        ),
+                    ),
+                    None => (
+                        "SourceAddressesFiltered",
+                        "the network probably drops packets with the source addresses of pods, as those of clouds do; \
+                         replace pod-network = \"routes\" with \"vxlan\", or turn off that filter"
+                            .to_owned(),
+                    ),
+                };
+                let hint = if *node_answers {
+                    ""
+                } else {
+                    " (the other side's node address does not answer pings either, so check that too)"
+                };
+                (reason, cause + hint)
+            }
+        }
+    }
+}
+
+/// The recent results of the peers whose probes have failed, by name.
+#[derive(Debug, Default)]
+pub struct History(BTreeMap<String, Streak>);
+
+#[derive(Debug, Default)]
+struct Streak {
+    n_failed: u32,
+    n_good: u32,
+    /// The reason of the last failure, and the number of failures in a row that had it.
+    last_reason: (&'static str, u32),
+    /// The reason and the cause, once the path counts as broken.
+    confirmed: Option<(&'static str, String)>,
+}
+
+impl Streak {
+    fn fail(&mut self, failure: &Failure) {
+        let (reason, cause) = failure.explain();
+        let (last, n_same) = self.last_reason;
+        let n_same = if last == reason { n_same } else { 0 }.saturating_add(1);
+        (self.n_failed, self.n_good) = (self.n_failed.saturating_add(1), 0);
+        self.last_reason = (reason, n_same);
+        let is_due = match &self.confirmed {
+            None => self.n_failed >= failure.rounds_to_confirm(),
+            // Lost packets make single diagnoses differ, which is not worth a write.
+            Some((confirmed, _)) => *confirmed != reason && n_same >= FAILED_ROUNDS,
+        };
+        if is_due {
+            self.confirmed = Some((reason, cause));
+        }
+    }
+}
+
+impl History {
+    /// Takes the results of a round. Peers that it does not include are forgotten.
+    pub fn record(&mut self, results: impl IntoIterator<Item = (String, Option<Failure>)>) {
+        let mut before = std::mem::take(&mut self.0);
+        for (name, failure) in results {
+            let mut streak = before.remove(&name).unwrap_or_default();
+            match &failure {
+                Some(failure) => streak.fail(failure),
+                None => streak.n_good += 1,
+            }
+            if failure.is_some() || (streak.confirmed.is_some() && streak.n_good < GOOD_ROUNDS) {
+                self.0.insert(name, streak);
+            }
+        }
+    }
+
+    /// Forgets the failures that have not lasted long enough to count.
+    pub fn forget_suspicions(&mut self) {
+        self.0.retain(|_, streak| streak.confirmed.is_some());
+    }
+
+    /// The condition, given the `problems` that the network has found on this node.
+    pub fn verdict(&self, problems: &[String]) -> Reachability {
+        let mut by_cause: BTreeMap<_, Vec<&str>> = BTreeMap::new();
+        for (name, streak) in &self.0 {
+            if let Some(cause) = &streak.confirmed {
+                by_cause.entry(cause).or_default().push(name);
+            }
+        }
+        // The most widespread cause comes first.
+        let mut causes: Vec<_> = by_cause.into_iter().collect();
+        causes.sort_by_key(|(_, names)| std::cmp::Reverse(names.len()));
+        let reason = match causes.first() {
+            _ if !problems.is_empty() => "SetupIncomplete",
+            Some(((reason, _), _)) => reason,
+            None => return Reachability::healthy(),
+        };
+        let paths = causes.iter().map(|((_, cause), names)| {
+            format!("cannot reach the pods of {}: {cause}", names.join(", "))
+        });
+        let problems = problems.iter().map(|it| it.trim_end_matches('.').into());
+        Reachability {
+            is_reachable: Some(false),
+            reason,
+            message: problems.chain(paths).collect::<Vec<String>>().join("; "),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const BLOCKED: Fault = Fault::Blocked { node_answers: true };
+
+    fn rounds(history: &mut History, n_rounds: u32, fault: Option<Fault>) -> Reachability {
+        let path = Path::Vxlan;
+        for _ in 0..n_rounds {
+            let failure = fault.clone().map(|fault| Failure { fault, path });
+            history.record([("n1".to_owned(), None), ("n2".to_owned(), failure)]);
+        }
+        history.verdict(&[])
+    }
+
+    #[test]
+    fn peer_that_goes_down_raises_no_alarm() {
+        for fault in [BLOCKED, Fault::RemoteForwarding] {
+            let mut history = History::default();
+            let silence = |history: &mut History| {
+                let verdict = rounds(history, SILENT_ROUNDS - 1, Some(fault.clone()));
+                assert_eq!(verdict, Reachability::healthy());
+            };
+            silence(&mut history);
+            // The control plane has marked the peer as not ready, which removes it from the sample.
+            history.record([]);
+            silence(&mut history);
+            history.forget_suspicions();
+            silence(&mut history);
+            rounds(&mut history, 1, None);
+            silence(&mut history);
+        }
+    }
+
+    #[test]
+    fn lasting_failure_is_reported_and_stays_the_same_until_the_path_works() {
+        let mut history = History::default();
+        let broken = rounds(&mut history, SILENT_ROUNDS, Some(BLOCKED));
+        assert_eq!(broken.is_reachable, Some(false));
+        let message = &broken.message;
+        assert!(message.starts_with("cannot reach the pods of n2: "));
+        let node_answers = false;
+        let quiet = Fault::Blocked { node_answers };
+        for fault in [Some(quiet), None, Some(Fault::LocalForwarding), None] {
+            assert_eq!(rounds(&mut history, 1, fault), broken);
+        }
+        let other = rounds(&mut history, FAILED_ROUNDS, Some(Fault::LocalForwarding));
+        assert_eq!(other.reason, "ForwardingDropped");
+        let restored = rounds(&mut history, GOOD_ROUNDS, None);
+        assert_eq!(restored, Reachability::healthy());
+    }
+
+    #[test]
+    fn causes_name_their_remedies() {
+        let mtu = Fault::Mtu {
+            lost_bytes: 1450,
+            passing_bytes: Some(1350),
+        };
+        for (fault, path, expected) in [
+            (BLOCKED, Path::Vxlan, "UDP port 8472"),
+            (BLOCKED, Path::WireGuard { port: 8473 }, "UDP port 8473"),
+            (BLOCKED, Path::Route, "pod-network = \"routes\""),
+            (mtu, Path::Vxlan, "mtu = 1350"),
+            (Fault::LocalForwarding, Path::Vxlan, "on this machine"),
+        ] {
+            let (_, cause) = Failure { fault, path }.explain();
+            assert!(cause.contains(expected), "{cause}");
+        }
+    }
+
+    #[test]
+    fn problems_of_the_node_are_reported_without_probes() {
+        let verdict = History::default().verdict(&["No tunnel.".to_owned()]);
+        assert_eq!(verdict.is_reachable, Some(false));
+        assert_eq!(verdict.message, "No tunnel");
+    }
+}

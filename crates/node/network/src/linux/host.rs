@@ -1,0 +1,189 @@
+//! Finds the machine's own addresses, and follows them when they change.
+//!
+//! As for a kubelet, the best address is that of the interface with the default route in the main table. So a VPN that takes all
+//! traffic by two half routes, or by a table of its own, does not count. `choice` decides when a running node changes its address.
+
+mod choice;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+
+use futures::TryStreamExt as _;
+use rtnetlink::packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressMessage};
+use rtnetlink::packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
+use rtnetlink::packet_route::route::{RouteAddress, RouteAttribute, RouteHeader, RouteMessage};
+use rtnetlink::{Handle, RouteMessageBuilder};
+
+pub(super) use self::choice::is_own_interface;
+use self::choice::{Choice, DefaultRoute, InterfaceAddress, candidates};
+use super::{connect, errno, kernel};
+use crate::{Address, Result};
+
+/// While the addresses stay the same, routes are only read at every tenth poll, because there is one for each node.
+const ROUTES_EVERY: u64 = 10;
+
+/// Chooses an address of each family, at each poll.
+#[derive(Debug, Default)]
+pub struct AddressDetector {
+    /// Restricts the choice to one interface.
+    interface: Option<String>,
+    addresses: Vec<InterfaceAddress>,
+    routes: Vec<DefaultRoute>,
+    n_polls: u64,
+    ipv4: Choice,
+    ipv6: Choice,
+}
+
+impl AddressDetector {
+    pub fn new(interface: Option<String>) -> Self {
+        Self {
+            interface,
+            ..Self::default()
+        }
+    }
+
+    /// Reads the machine's addresses. Returns whether they, or the state of their interfaces, differ from the last poll.
+    pub async fn poll(&mut self) -> Result<bool> {
+        let handle = connect()?;
+        let addresses = addresses(&handle).await?;
+        let has_changed = addresses != self.addresses;
+        if has_changed || self.n_polls.is_multiple_of(ROUTES_EVERY) {
+            self.routes = default_routes(&handle).await?;
+        }
+        self.addresses = addresses;
+        self.n_polls += 1;
+        let all = candidates(&self.addresses, &self.routes, self.interface.as_deref());
+        let (ipv4, ipv6): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.ip.is_ipv4());
+        self.ipv4.update(&ipv4);
+        self.ipv6.update(&ipv6);
+        Ok(has_changed)
+    }
+
+    /// `None` until the machine has had a usable address. An address is never given up without a replacement.
+    pub fn ipv4(&self) -> Option<Ipv4Addr> {
+        self.ipv4.current().and_then(Address::from_ip)
+    }
+
+    /// Like [`Self::ipv4`].
+    pub fn ipv6(&self) -> Option<Ipv6Addr> {
+        self.ipv6.current().and_then(Address::from_ip)
+    }
+}
+
+/// Whether an address belongs to this machine, which is the case if a socket can be bound to it.
+pub fn has_address(ip: IpAddr) -> bool {
+    UdpSocket::bind((ip, 0)).is_ok()
+}
+
+/// The addresses that another machine or a pod could be sent to, in the kernel's order.
+async fn addresses(handle: &Handle) -> Result<Vec<InterfaceAddress>> {
+    let messages = handle.address().get().execute().try_collect().await;
+    let messages: Vec<AddressMessage> =
+        messages.map_err(|error| kernel("list addresses", &error))?;
+    // Only interfaces with such an address are read, which leaves out those of all containers.
+    let mut links = BTreeMap::new();
+    let mut found = Vec::new();
+    for message in messages {
+        let (index, flags) = (message.header.index, message.header.flags);
+        let ip = message.attributes.iter().find_map(usable_ip);
+        let Some(ip) = ip.filter(|_| !flags.contains(AddressHeaderFlags::Dadfailed)) else {
+            continue;
+        };
+        let link = match links.remove(&index) {
+            Some(link) => link,
+            None => match link(handle, index).await? {
+                Some(link) => link,
+                None => continue,
+            },
+        };
+        let second_choice = AddressHeaderFlags::Secondary
+            | AddressHeaderFlags::Deprecated
+            | AddressHeaderFlags::Tentative;
+        found.push(InterfaceAddress {
+            ip,
+            index,
+            interface: name(&link).to_owned(),
+            is_up: link.header.flags.contains(LinkFlags::Up),
+            has_carrier: link.header.flags.contains(LinkFlags::LowerUp),
+            // A virtual IP that moves between machines is a /32 next to the interface's own address.
+            is_secondary: flags.intersects(second_choice)
+                || (ip.is_ipv4() && message.header.prefix_len == 32),
+        });
+        links.insert(index, link);
+    }
+    Ok(found)
+}
+
+/// The local address is `IFA_LOCAL` for IPv4, and `IFA_ADDRESS` for IPv6.
+fn usable_ip(attribute: &AddressAttribute) -> Option<IpAddr> {
+    let (ip, is_link_local) = match attribute {
+        AddressAttribute::Local(IpAddr::V4(ip)) => (IpAddr::V4(*ip), ip.is_link_local()),
+        AddressAttribute::Address(IpAddr::V6(ip)) => (IpAddr::V6(*ip), ip.is_unicast_link_local()),
+        _ => return None,
+    };
+    (!is_link_local && !ip.is_loopback()).then_some(ip)
+}
+
+/// `None` if the interface has been removed.
+pub(super) async fn link(handle: &Handle, index: u32) -> Result<Option<LinkMessage>> {
+    let mut links = handle.link().get().match_index(index).execute();
+    match links.try_next().await {
+        Ok(link) => Ok(link),
+        Err(error) if errno(&error) == Some(nix::libc::ENODEV) => Ok(None),
+        Err(error) => Err(kernel(format!("read interface {index}"), &error)),
+    }
+}
+
+pub(super) fn name(link: &LinkMessage) -> &str {
+    let mut attributes = link.attributes.iter();
+    let name = attributes.find_map(|attribute| match attribute {
+        LinkAttribute::IfName(name) => Some(name.as_str()),
+        _ => None,
+    });
+    name.unwrap_or_default()
+}
+
+async fn default_routes(handle: &Handle) -> Result<Vec<DefaultRoute>> {
+    let requests = [
+        (true, RouteMessageBuilder::<Ipv4Addr>::new().build()),
+        (false, RouteMessageBuilder::<Ipv6Addr>::new().build()),
+    ];
+    let failed = |error| kernel("list routes", &error);
+    let mut found = Vec::new();
+    for (is_ipv4, request) in requests {
+        let family = request.header.address_family;
+        let mut routes = handle.route().get(request).execute();
+        while let Some(route) = routes.try_next().await.map_err(failed)? {
+            // A kernel without IPv6 answers that request with the routes of all families.
+            if route.header.address_family == family
+                && route.header.destination_prefix_length == 0
+                && route.header.table == RouteHeader::RT_TABLE_MAIN
+            {
+                found.extend(next_hops(&route, is_ipv4));
+            }
+        }
+    }
+    Ok(found)
+}
+
+fn next_hops(route: &RouteMessage, is_ipv4: bool) -> impl Iterator<Item = DefaultRoute> {
+    let (mut indexes, mut metric, mut source) = (Vec::new(), 0, None);
+    for attribute in &route.attributes {
+        match attribute {
+            RouteAttribute::Oif(index) => indexes.push(*index),
+            RouteAttribute::MultiPath(hops) => {
+                indexes.extend(hops.iter().map(|hop| hop.interface_index));
+            }
+            RouteAttribute::Priority(priority) => metric = *priority,
+            RouteAttribute::PrefSource(RouteAddress::Inet(ip)) => source = Some((*ip).into()),
+            RouteAttribute::PrefSource(RouteAddress::Inet6(ip)) => source = Some((*ip).into()),
+            _ => {}
+        }
+    }
+    indexes.into_iter().map(move |index| DefaultRoute {
+        is_ipv4,
+        index,
+        metric,
+        source,
+    })
+}
