@@ -12,6 +12,7 @@ mod csi;
 mod dns;
 mod dual_stack;
 mod engine;
+mod host_address;
 mod idle;
 mod ingress;
 mod kubelet;

@@ -144,6 +144,8 @@ pub struct AgentConfig {
     pub node_address: Option<Ipv4Addr>,
     /// The same for IPv6, in dual-stack clusters.
     pub node_ipv6_address: Option<Ipv6Addr>,
+    /// The interface whose addresses the node uses and follows; that of the default route by default.
+    pub node_interface: Option<String>,
     /// Labels of the node, `key=value`.
     pub labels: Vec<String>,
     /// Join with a token, unless the node already has a certificate.
@@ -228,6 +230,7 @@ impl Default for AgentConfig {
             docker_host: DEFAULT_HOST.into(),
             node_address: None,
             node_ipv6_address: None,
+            node_interface: None,
             labels: Vec::new(),
             join: None,
             system_reserved: BTreeMap::new(),

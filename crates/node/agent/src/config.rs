@@ -28,6 +28,8 @@ pub struct AgentConfig {
     pub node_ip: Option<Ipv4Addr>,
     /// The node's IPv6 address, for clusters with both families; detected if absent.
     pub node_ipv6: Option<Ipv6Addr>,
+    /// The interface whose addresses are detected; that of the default route if absent.
+    pub node_interface: Option<String>,
     pub labels: BTreeMap<String, String>,
     /// Total resources of the node; read from the machine if absent.
     pub capacity: Option<Capacity>,

@@ -7,8 +7,10 @@ pub enum Error {
         path: String,
         reason: std::io::Error,
     },
-    #[error("this machine has no IPv4 address but loopback; set one with --node-address")]
-    NoAddress,
+    #[error(
+        "the interface {0:?} does not exist or has no IPv4 address; correct node-interface (`ip -brief address` lists them)"
+    )]
+    NoAddress(String),
     #[error(
         "this node belongs to cluster {node_cluster}, the server to {server_cluster}; \
          remove the agent's data directory to join another cluster"

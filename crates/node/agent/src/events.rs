@@ -52,7 +52,15 @@ impl EventRecorder {
         self.record(pod, container, "Warning", reason, message);
     }
 
+    pub fn node_normal(&self, reason: &str, message: &str) {
+        self.record_for_node("Normal", reason, message);
+    }
+
     pub fn node_warning(&self, reason: &str, message: &str) {
+        self.record_for_node("Warning", reason, message);
+    }
+
+    fn record_for_node(&self, kind: &str, reason: &str, message: &str) {
         // Like the kubelet, use the node's name as its uid.
         let object = json!({
             "kind": "Node",
@@ -60,7 +68,7 @@ impl EventRecorder {
             "name": self.node_name,
             "uid": self.node_name,
         });
-        self.enqueue(object, "Warning", reason, message);
+        self.enqueue(object, kind, reason, message);
     }
 
     fn record(&self, pod: &Pod, container: Option<&str>, kind: &str, reason: &str, message: &str) {

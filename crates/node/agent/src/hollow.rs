@@ -122,6 +122,7 @@ pub fn config(
         data_dir: PathBuf::new(),
         node_ip: Some(address(&host.name, idx)),
         node_ipv6: Some(ipv6_address(address(&host.name, idx))),
+        node_interface: None,
         labels: BTreeMap::from([("kontiki.io/hollow".to_owned(), "true".to_owned())]),
         ingress: None,
         capacity: Some(Capacity {

@@ -68,7 +68,7 @@ impl NetworkManager {
 
     /// The node's IPv6 address, if the cluster is dual-stack.
     pub fn node_ipv6(&self) -> Option<Ipv6Addr> {
-        self.node.ipv6.filter(|_| self.is_dual_stack())
+        self.node.ipv6().filter(|_| self.is_dual_stack())
     }
 
     pub async fn apply_policies(&self) -> Result<()> {

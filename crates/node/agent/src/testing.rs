@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::components::Components;
 use crate::config::{Capacity, Thresholds};
-use crate::node::NodeInfo;
+use crate::node::{NodeAddresses, NodeInfo};
 
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 
@@ -28,8 +28,10 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
     NodeInfo {
         name: "n1".into(),
         cluster_id: "c".into(),
-        ip: [192, 0, 2, 1].into(),
-        ipv6: None,
+        addresses: tokio::sync::watch::Sender::new(NodeAddresses {
+            ip: [192, 0, 2, 1].into(),
+            ipv6: None,
+        }),
         capacity,
         allocatable: capacity,
         thresholds: Thresholds::default(),

@@ -59,8 +59,8 @@ impl Ipam {
             return Ok(*address);
         }
         let cidr = self.cidr.ok_or(Error::NotConfigured)?;
-        // The last address is the broadcast address.
-        let (first, last) = (GATEWAY_OFFSET + 1, cidr.size().saturating_sub(1));
+        // The last address is the broadcast address, and the one before it answers probes (`linux::probe`).
+        let (first, last) = (GATEWAY_OFFSET + 1, cidr.size().saturating_sub(2));
         let n_offsets = last.saturating_sub(first);
         for step in 0..n_offsets {
             let offset = first + (self.next_offset - first + step) % n_offsets;
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(first, Ipv4Addr::new(10, 0, 0, 4), "behind the adopted one");
         assert_eq!(ipam.allocate("a").unwrap(), first);
         ipam.release("a");
-        let taken: Vec<_> = ["b", "c", "d", "e"]
+        let taken: Vec<_> = ["b", "c", "d"]
             .map(|pod| ipam.allocate(pod).unwrap())
             .to_vec();
         assert_eq!(

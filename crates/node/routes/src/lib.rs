@@ -9,6 +9,7 @@ pub mod definitions;
 pub mod gateway;
 mod host;
 pub mod ingress;
+pub mod reachability;
 mod rule;
 mod table;
 

@@ -3,7 +3,7 @@
 mod hollow;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -48,6 +48,12 @@ pub struct Args {
     /// Address at which other nodes reach this one [default: detected]
     #[arg(long)]
     node_address: Option<Ipv4Addr>,
+    /// The same for IPv6, in dual-stack clusters [default: detected]
+    #[arg(long)]
+    node_ipv6_address: Option<Ipv6Addr>,
+    /// Interface whose addresses the node uses and follows [default: that of the default route]
+    #[arg(long, value_name = "NAME", conflicts_with = "node_address")]
+    node_interface: Option<String>,
     /// Node label; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
@@ -162,7 +168,11 @@ fn merge(args: Args) -> Result<AgentConfig> {
     if !args.labels.is_empty() {
         config.labels = args.labels;
     }
-    config.node_address = args.node_address.or(config.node_address);
+    // An address and an interface exclude each other, so a flag for one overrides both keys.
+    if args.node_address.is_some() || args.node_interface.is_some() {
+        (config.node_address, config.node_interface) = (args.node_address, args.node_interface);
+    }
+    config.node_ipv6_address = args.node_ipv6_address.or(config.node_ipv6_address);
     config.join = args.join.config().or(config.join);
     if config.node_name.is_empty() {
         config.node_name = kontiki_config::host_name();
@@ -195,6 +205,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         data_dir: config.data_dir.clone(),
         node_ip: config.node_address,
         node_ipv6: config.node_ipv6_address,
+        node_interface: config.node_interface.clone(),
         labels: labels(&config.labels)?,
         capacity: None,
         reserved: reserved(&config.system_reserved)?,

@@ -145,7 +145,7 @@ fn shared_json(object: &Object) -> Bytes {
 
 struct RouteJson(Bytes);
 
-/// The name, pod CIDRs and addresses of a node: enough for a route, and unaffected by heartbeats and conditions.
+/// The name, pod CIDRs and addresses of a node: enough for a route, and unaffected by heartbeats and most conditions.
 fn route_json(node: &Object) -> Bytes {
     let Ok(route) = node.project(|node| {
         let value = node.value();
@@ -155,7 +155,7 @@ fn route_json(node: &Object) -> Bytes {
             "kind": "Node",
             "metadata": {"name": take("/metadata/name"), "uid": take("/metadata/uid")},
             "spec": {"podCIDR": take("/spec/podCIDR"), "podCIDRs": take("/spec/podCIDRs")},
-            "status": {"addresses": take("/status/addresses")},
+            "status": {"addresses": take("/status/addresses"), "conditions": super::probed::conditions(&value)},
         });
         Ok::<_, Infallible>(RouteJson(route.to_string().into()))
     });

@@ -355,7 +355,7 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
         service_cidr: service_cidr.v4,
         dns_ip: settings.dns?,
         domain: settings.domain,
-        node_ip: network.node.ip,
+        node_ip: network.node.ip(),
         peers,
     })
 }

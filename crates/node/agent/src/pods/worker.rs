@@ -10,6 +10,7 @@
 //! Nothing is lost when a worker or the agent dies: all state is in the containers and their labels.
 
 mod execute;
+mod host_address;
 pub mod mailbox;
 pub mod plan;
 pub mod pod_containers;
@@ -101,7 +102,7 @@ impl Worker {
         let last = pod.status.clone().unwrap_or_default();
         let phase = last.phase();
         let is_terminal = phase.is_terminal();
-        let (host_ip, host_ipv6) = (deps.node.ip, deps.network.node_ipv6());
+        let (host_ip, host_ipv6) = (deps.node.ip(), deps.network.node_ipv6());
         let (pod_ip, pod_ipv6) = if pod.on_host_network() {
             (Some(host_ip), host_ipv6)
         } else {
@@ -192,6 +193,7 @@ impl Worker {
 
     /// Reconciles the pod once. Returns how long to wait before the next time, or `None` when the pod is gone.
     async fn reconcile(&mut self, relist: bool) -> Result<Option<Duration>, RuntimeError> {
+        self.follow_host_address();
         self.refresh(relist).await?;
         if self.is_terminating() {
             return self.terminate_pod().await;

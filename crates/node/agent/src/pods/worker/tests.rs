@@ -17,6 +17,7 @@ use super::*;
 use crate::components::Components;
 use crate::testing::{self, EPOCH_MS, TempDir};
 
+mod host_address;
 mod images;
 mod preemption;
 mod reclaiming;
