@@ -11,6 +11,7 @@ pub mod definitions;
 pub mod gateway;
 mod host;
 pub mod ingress;
+pub mod reachability;
 mod rule;
 mod table;
 

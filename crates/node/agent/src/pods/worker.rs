@@ -13,6 +13,7 @@
 pub mod checkpoint;
 mod execute;
 mod history;
+mod host_address;
 pub mod mailbox;
 pub mod plan;
 pub mod pod_containers;
@@ -116,7 +117,7 @@ impl Worker {
         let last = pod.status.clone().unwrap_or_default();
         let phase = last.phase();
         let is_terminal = phase.is_terminal();
-        let (host_ip, host_ipv6) = (deps.node.ip, deps.network.node_ipv6());
+        let (host_ip, host_ipv6) = (deps.node.ip(), deps.network.node_ipv6());
         let (pod_ip, pod_ipv6) = if pod.on_host_network() {
             (Some(host_ip), host_ipv6)
         } else {
@@ -218,6 +219,7 @@ impl Worker {
 
     /// Reconciles the pod once. Returns how long to wait before the next time, or `None` when the pod is gone.
     async fn reconcile(&mut self, relist: bool) -> Result<Option<Duration>, RuntimeError> {
+        self.follow_host_address();
         self.refresh(relist).await?;
         if self.is_terminating() {
             return self.terminate_pod().await;
