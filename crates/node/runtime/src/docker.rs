@@ -6,7 +6,10 @@
 
 mod convert;
 mod create;
+mod defaults;
 mod hijack;
+mod logs;
+mod process_tree;
 mod processes;
 
 use std::collections::HashMap;
@@ -15,12 +18,11 @@ use std::time::Duration;
 
 use bollard::API_DEFAULT_VERSION;
 use bollard::auth::DockerCredentials;
-use bollard::exec::StartExecResults;
-use bollard::models::{ContainerSummaryStateEnum, ExecConfig};
+use bollard::models::ContainerSummaryStateEnum;
 use bollard::query_parameters::{
     CreateContainerOptions, CreateImageOptions, EventsOptions, ImportImageOptions,
     InspectContainerOptions, KillContainerOptions, ListContainersOptions, ListImagesOptions,
-    LogsOptions, RemoveContainerOptions, StatsOptions,
+    RemoveContainerOptions, StatsOptions,
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -28,7 +30,8 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 
-use self::processes::KillOnDrop;
+use self::defaults::Defaults;
+use self::process_tree::KillOrder;
 use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
@@ -40,12 +43,11 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Streams live as long as their container.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Bytes of a command's output that are kept (probe messages and hooks need no more).
-const EXEC_OUTPUT_BYTES: usize = 10 * 1024;
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
 
 pub struct Docker {
     socket: String,
+    defaults: Defaults,
     client: Mutex<Option<bollard::Docker>>,
 }
 
@@ -54,8 +56,16 @@ impl Docker {
     pub fn new(host: &str) -> Self {
         Self {
             socket: host.trim_start_matches("unix://").to_owned(),
+            defaults: Defaults::detect(None),
             client: Mutex::new(None),
         }
+    }
+
+    /// Sets the limit of open files of new containers, if one is given. With 0, they inherit the engine's.
+    #[must_use]
+    pub fn with_open_files(mut self, limit: Option<u64>) -> Self {
+        self.defaults = Defaults::detect(limit);
+        self
     }
 
     async fn client(&self, timeout: Duration) -> Result<bollard::Docker> {
@@ -93,32 +103,10 @@ impl Docker {
         Ok(summaries.collect())
     }
 
-    async fn exec_inner(&self, id: &str, argv: &[String]) -> Result<ExecResult> {
-        let client = self.client(STREAM_TIMEOUT).await?;
-        let config = ExecConfig {
-            attach_stdout: Some(true),
-            attach_stderr: Some(true),
-            cmd: Some(argv.to_vec()),
-            ..ExecConfig::default()
-        };
-        let exec = client.create_exec(id, config).await?.id;
-        let mut guard = KillOnDrop::new(client.clone().with_timeout(CALL_TIMEOUT), exec.clone());
-        let mut buffer = Vec::new();
-        if let StartExecResults::Attached { mut output, .. } =
-            client.start_exec(&exec, None).await?
-        {
-            while let Some(chunk) = output.try_next().await? {
-                let max_bytes = EXEC_OUTPUT_BYTES - buffer.len();
-                let bytes = chunk.into_bytes();
-                buffer.extend_from_slice(&bytes[..bytes.len().min(max_bytes)]);
-            }
-        }
-        guard.has_ended = true;
-        let ended = client.inspect_exec(&exec).await?;
-        Ok(ExecResult {
-            code: ended.exit_code.unwrap_or(-1) as i32,
-            output: String::from_utf8_lossy(&buffer).into_owned(),
-        })
+    async fn inspect_inner(&self, id: &str) -> Result<Container> {
+        let client = self.client(CALL_TIMEOUT).await?;
+        let found = client.inspect_container(id, None).await?;
+        Ok(convert::container(found))
     }
 
     async fn image_inner(&self, reference: &str) -> Result<Option<Image>> {
@@ -174,12 +162,7 @@ impl Runtime for Docker {
     }
 
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>> {
-        async move {
-            let client = self.client(CALL_TIMEOUT).await?;
-            let found = client.inspect_container(id, None).await?;
-            Ok(convert::container(found))
-        }
-        .boxed()
+        self.inspect_inner(id).boxed()
     }
 
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>> {
@@ -189,7 +172,8 @@ impl Runtime for Docker {
                 ..CreateContainerOptions::default()
             };
             let client = self.client(CALL_TIMEOUT).await?;
-            let body = create::body(spec);
+            let defaults = self.defaults.within_engine_limits(&self.socket).await;
+            let body = create::body(spec, &defaults);
             Ok(client.create_container(Some(options), body).await?.id)
         }
         .boxed()
@@ -241,7 +225,11 @@ impl Runtime for Docker {
     }
 
     fn exec<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
-        self.exec_inner(id, argv).boxed()
+        self.exec_inner(id, argv, KillOrder::AtOnce).boxed()
+    }
+
+    fn probe<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
+        self.exec_inner(id, argv, KillOrder::ChildrenFirst).boxed()
     }
 
     fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>> {
@@ -301,23 +289,7 @@ impl Runtime for Docker {
         id: &'a str,
         options: &'a LogOptions,
     ) -> BoxFuture<'a, Result<BoxStream<'static, Result<Bytes>>>> {
-        async move {
-            let options = LogsOptions {
-                follow: options.follow,
-                stdout: true,
-                stderr: true,
-                since: options.since_unix_s.unwrap_or(0) as i32,
-                until: 0,
-                timestamps: options.timestamps,
-                tail: options
-                    .tail_lines
-                    .map_or("all".into(), |lines| lines.to_string()),
-            };
-            let client = self.client(STREAM_TIMEOUT).await?;
-            let lines = client.logs(id, Some(options));
-            Ok(lines.map_ok(|chunk| chunk.into_bytes()).err_into().boxed())
-        }
-        .boxed()
+        self.logs_inner(id, options).boxed()
     }
 
     fn events(

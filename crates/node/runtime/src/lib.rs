@@ -61,8 +61,14 @@ pub trait Runtime: Send + Sync + 'static {
     fn kill<'a>(&'a self, id: &'a str, signal: &'a str) -> BoxFuture<'a, Result<()>>;
     /// Removes a container, killing it first when it runs; an absent one is not an error.
     fn remove<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;
-    /// Runs a command inside a running container and waits for its end.
+    /// Runs a command inside a running container and waits for its end. Dropping the future kills the command and the processes
+    /// that it has started.
     fn exec<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>>;
+    /// Like [`Self::exec`], for a command that is repeated and harmless. Its processes are killed children first, so that no
+    /// zombies pile up, at the price that a script continues for a moment.
+    fn probe<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
+        self.exec(id, argv)
+    }
     /// Creates an exec instance in a running container, and returns its id.
     fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>>;
     /// Starts an exec instance, and returns its streams.
@@ -76,7 +82,7 @@ pub trait Runtime: Send + Sync + 'static {
     /// The resource usage of a running container.
     fn stats<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Stats>>;
     fn disk<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Disk>>;
-    /// A container's output; complete lines are not guaranteed per chunk.
+    /// A container's output; complete lines are not guaranteed per chunk. The options count a line of any length as one.
     fn logs<'a>(
         &'a self,
         id: &'a str,

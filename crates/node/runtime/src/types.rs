@@ -44,6 +44,18 @@ pub struct ContainerResources {
     pub memory_bytes: Option<i64>,
 }
 
+impl ContainerResources {
+    /// The smallest memory limit that Docker accepts.
+    const MIN_MEMORY_BYTES: i64 = 6 << 20;
+
+    /// The resources that a container has when these are requested.
+    #[must_use]
+    pub fn effective(mut self) -> Self {
+        self.memory_bytes = self.memory_bytes.map(|it| it.max(Self::MIN_MEMORY_BYTES));
+        self
+    }
+}
+
 /// Whether the submounts of a read-only mount are read-only too (`recursiveReadOnly`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum RecursiveReadOnly {
@@ -126,6 +138,10 @@ pub struct ContainerSpec {
     pub seccomp: Seccomp,
     /// AppArmor profile; empty for the engine's default.
     pub apparmor: String,
+    /// Parts of the SELinux label, such as `level:s0:c1,c2`; empty for the label of the container whose namespaces it joins.
+    pub selinux: Vec<String>,
+    /// The targets of the mounts whose files get the container's SELinux label.
+    pub relabel: BTreeSet<String>,
     pub sysctls: BTreeMap<String, String>,
 }
 
@@ -212,7 +228,7 @@ pub struct LogOptions {
     pub follow: bool,
     pub timestamps: bool,
     pub tail_lines: Option<i64>,
-    pub since_unix_s: Option<i64>,
+    pub since_unix_ms: Option<i64>,
 }
 
 /// The resource usage of a container.

@@ -33,7 +33,7 @@ async fn send(
         follow: request.follow && !request.previous,
         timestamps: request.timestamps,
         tail_lines: request.tail_lines,
-        since_unix_s: request.since_unix_ms.map(|ms| ms / 1000),
+        since_unix_ms: request.since_unix_ms,
     };
     let engine =
         |error: kontiki_runtime::Error| Failure::new(Reason::InternalError, error.to_string());

@@ -4,11 +4,12 @@ use std::collections::HashMap;
 
 use bollard::models::{
     ContainerCreateBody, ContainerUpdateBody, DeviceMapping, DeviceRequest, HealthConfig,
-    HostConfig, HostConfigCgroupnsModeEnum, HostConfigLogConfig, Mount as DockerMount,
-    MountBindOptions, MountBindOptionsPropagationEnum, MountImageOptions, MountType,
+    HostConfig, HostConfigLogConfig, Mount as DockerMount, MountBindOptions,
+    MountBindOptionsPropagationEnum, MountImageOptions, MountType,
 };
 use kontiki_base::limits::CONTAINER_LOG_BYTES;
 
+use super::defaults::Defaults;
 use crate::types::{
     ContainerResources, ContainerSpec, Device, ImageMount, Mount, Namespace, RecursiveReadOnly,
     Seccomp,
@@ -16,7 +17,12 @@ use crate::types::{
 
 const CPU_PERIOD_US: i64 = 100_000;
 
-pub fn body(spec: &ContainerSpec) -> ContainerCreateBody {
+pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
+    let mut host_config = host_config(spec);
+    defaults.apply(&mut host_config);
+    if defaults.has_selinux {
+        relabel(spec, &mut host_config);
+    }
     ContainerCreateBody {
         hostname: spec.hostname.clone(),
         user: spec.user.clone(),
@@ -34,16 +40,15 @@ pub fn body(spec: &ContainerSpec) -> ContainerCreateBody {
             test: Some(vec!["NONE".into()]),
             ..HealthConfig::default()
         }),
-        host_config: Some(host_config(spec)),
+        host_config: Some(host_config),
         ..ContainerCreateBody::default()
     }
 }
 
 fn host_config(spec: &ContainerSpec) -> HostConfig {
-    let mut security = Vec::new();
-    if spec.no_new_privileges {
-        security.push("no-new-privileges".to_owned());
-    }
+    // Without a value, the engine's configuration would decide.
+    let mut security = vec![format!("no-new-privileges={}", spec.no_new_privileges)];
+    security.extend(spec.selinux.iter().map(|part| format!("label={part}")));
     match &spec.seccomp {
         Seccomp::Default => {}
         Seccomp::Unconfined => security.push("seccomp=unconfined".to_owned()),
@@ -65,15 +70,14 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
             Namespace::Private => String::new(),
             other => mode(other),
         }),
+        uts_mode: (spec.network == Namespace::Host).then(|| "host".into()),
         cpu_shares: spec.resources.cpu_shares,
         cpu_period: spec.resources.cpu_quota_us.map(|_| CPU_PERIOD_US),
         cpu_quota: spec.resources.cpu_quota_us,
-        memory: spec.resources.memory_bytes,
-        memory_swap: spec.resources.memory_bytes,
+        memory: spec.resources.effective().memory_bytes,
+        memory_swap: spec.resources.effective().memory_bytes,
         oom_score_adj: Some(spec.oom_score_adj),
         privileged: Some(spec.privileged),
-        // With cgroup v2, the engine would otherwise hide the host's cgroups from privileged containers too.
-        cgroupns_mode: spec.privileged.then_some(HostConfigCgroupnsModeEnum::HOST),
         cap_add: Some(spec.cap_add.clone()),
         cap_drop: Some(spec.cap_drop.clone()),
         group_add: Some(spec.groups.clone()),
@@ -89,6 +93,7 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
             config: Some(HashMap::from([
                 ("max-size".into(), CONTAINER_LOG_BYTES.to_string()),
                 ("max-file".into(), "2".into()),
+                ("compress".into(), "false".into()),
             ])),
         }),
         ..HostConfig::default()
@@ -98,6 +103,7 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
 /// The request for an in-place resize. Docker keeps absent values as they are. A CPU limit can be removed with -1; a memory
 /// limit cannot, but no resize removes one.
 pub fn update(resources: ContainerResources) -> ContainerUpdateBody {
+    let resources = resources.effective();
     ContainerUpdateBody {
         cpu_shares: resources.cpu_shares,
         cpu_period: Some(CPU_PERIOD_US),
@@ -120,6 +126,32 @@ fn mounts(spec: &ContainerSpec) -> Vec<DockerMount> {
     let images = spec.images.iter().enumerate();
     let images = images.map(|(idx, image)| image_mount(idx, image));
     spec.mounts.iter().map(mount).chain(images).collect()
+}
+
+/// Has the engine give mounts the container's SELinux label. Only the older form of bind mounts can ask for that.
+fn relabel(spec: &ContainerSpec, config: &mut HostConfig) {
+    let mut binds = Vec::new();
+    for mount in &spec.mounts {
+        if let Some(bind) = labelled_bind(mount).filter(|_| spec.relabel.contains(&mount.target)) {
+            binds.push(bind);
+            let mounts = config.mounts.get_or_insert_default();
+            mounts.retain(|it| it.target.as_ref() != Some(&mount.target));
+        }
+    }
+    config.binds = Some(binds);
+}
+
+/// `None` if the form `source:target:options` cannot express a mount.
+fn labelled_bind(mount: &Mount) -> Option<String> {
+    let Mount { source, target, .. } = mount;
+    if source.contains(':') || target.contains(':') {
+        return None;
+    }
+    // With this form, the engine makes submounts read-only if it can, which also satisfies `RecursiveReadOnly::Enabled`.
+    let access = if mount.read_only { "ro" } else { "rw" };
+    let options = [access, "Z", mount.propagation].join(",");
+    let options = options.trim_end_matches(',');
+    Some(format!("{source}:{target}:{options}"))
 }
 
 /// Docker 28 rejects a second mount of the same image name in a container. Any prefix of an id names the image, so each mount
@@ -189,6 +221,8 @@ fn to_map(map: &std::collections::BTreeMap<String, String>) -> HashMap<String, S
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -237,6 +271,81 @@ mod tests {
             options(true, RecursiveReadOnly::Enabled),
             (None, Some(true))
         );
+    }
+
+    #[test]
+    fn engine_configuration_does_not_decide() {
+        let defaults = Defaults {
+            open_files: 4096,
+            has_cgroup_v2: true,
+            ..Defaults::default()
+        };
+        let config = |privileged| {
+            let spec = ContainerSpec {
+                privileged,
+                ..ContainerSpec::default()
+            };
+            json!(body(&spec, &defaults).host_config)
+        };
+        for (field, expected) in [
+            ("Init", json!(false)),
+            ("UsernsMode", json!("host")),
+            ("CgroupnsMode", json!("private")),
+            ("SecurityOpt", json!(["no-new-privileges=false"])),
+            (
+                "Ulimits",
+                json!([{"Name": "nofile", "Soft": 4096, "Hard": 4096}]),
+            ),
+        ] {
+            assert_eq!(config(false)[field], expected, "{field}");
+        }
+        assert_eq!(config(true)["CgroupnsMode"], "host");
+    }
+
+    #[test]
+    fn mounts_are_relabelled_on_machines_with_selinux() {
+        let mount = |target: &str, read_only, propagation| Mount {
+            source: "/data".into(),
+            target: target.into(),
+            read_only,
+            recursion: RecursiveReadOnly::Disabled,
+            propagation,
+        };
+        let spec = ContainerSpec {
+            selinux: vec!["level:s0:c1,c2".into()],
+            mounts: vec![
+                mount("/a", true, ""),
+                mount("/b", false, "rslave"),
+                mount("/c:d", false, ""),
+                mount("/host", false, ""),
+            ],
+            relabel: ["/a", "/b", "/c:d"].map(String::from).into(),
+            ..ContainerSpec::default()
+        };
+        let config = |has_selinux| {
+            let defaults = Defaults {
+                has_selinux,
+                ..Defaults::default()
+            };
+            body(&spec, &defaults).host_config.unwrap()
+        };
+        let with = config(true);
+        assert_eq!(with.security_opt.unwrap()[1], "label=level:s0:c1,c2");
+        assert_eq!(
+            with.binds.unwrap(),
+            ["/data:/a:ro,Z", "/data:/b:rw,Z,rslave"]
+        );
+        let others = with.mounts.into_iter().flatten().flat_map(|it| it.target);
+        assert_eq!(others.collect::<Vec<_>>(), ["/c:d", "/host"]);
+        assert_eq!(config(false).mounts.unwrap().len(), 4);
+    }
+
+    #[test]
+    fn small_memory_limit_is_raised_to_the_engines_minimum() {
+        let mut spec = ContainerSpec::default();
+        spec.resources.memory_bytes = Some(4 << 20);
+        assert_eq!(host_config(&spec).memory, Some(6 << 20));
+        assert_eq!(update(spec.resources).memory_swap, Some(6 << 20));
     }
 
     #[test]

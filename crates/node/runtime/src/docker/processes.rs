@@ -1,15 +1,25 @@
 //! Runs commands in containers and attaches to containers, through Docker's exec and attach.
 
-use bollard::models::ExecConfig;
+use std::time::Duration;
+
+use bollard::exec::StartExecResults;
+use bollard::models::{ExecConfig, ExecInspectResponse};
 use bollard::query_parameters::{ResizeContainerTTYOptions, ResizeExecOptions};
+use futures::TryStreamExt as _;
 use kontiki_base::task::{TaskKind, spawn};
-use nix::sys::signal::{Signal, kill};
-use nix::unistd::Pid;
 use serde_json::json;
 use tokio::runtime::Handle;
 
-use super::{CALL_TIMEOUT, Docker, hijack};
-use crate::{AttachSpec, ExecSpec, Result, Size, Streams};
+use super::process_tree::{KillOrder, ProcessTree};
+use super::{CALL_TIMEOUT, Docker, STREAM_TIMEOUT, convert, hijack};
+use crate::{AttachSpec, Error, ExecResult, ExecSpec, Result, Size, Streams};
+
+/// Bytes of a command's output that are kept (probe messages and hooks need no more).
+const EXEC_OUTPUT_BYTES: usize = 10 * 1024;
+/// The pause between checks whether a command has started or ended.
+const EXEC_POLL: Duration = Duration::from_millis(100);
+/// How often an abandoned command is checked until it has started. A busy engine can take longer than a probe's timeout.
+const START_POLLS: usize = 300;
 
 /// Docker detaches from a terminal when it reads a sequence of keys, by default two that shells use. Kubernetes has no such
 /// feature, so this sequence is chosen such that nobody types it.
@@ -17,20 +27,11 @@ const DETACH_KEYS: &str = "ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^,ctrl-^";
 
 /// A command whose caller waits for its result. Docker would let it continue without the caller, for example after the timeout
 /// of a probe, so dropping this kills it.
-pub(super) struct KillOnDrop {
+struct KillOnDrop {
     client: bollard::Docker,
     exec: String,
-    pub(super) has_ended: bool,
-}
-
-impl KillOnDrop {
-    pub(super) fn new(client: bollard::Docker, exec: String) -> Self {
-        Self {
-            client,
-            exec,
-            has_ended: false,
-        }
-    }
+    order: KillOrder,
+    has_ended: bool,
 }
 
 impl Drop for KillOnDrop {
@@ -40,21 +41,90 @@ impl Drop for KillOnDrop {
             return;
         }
         let (client, exec) = (self.client.clone(), std::mem::take(&mut self.exec));
+        let order = self.order;
         drop(spawn(TaskKind::Command, async move {
-            let found = client.inspect_exec(&exec).await.unwrap_or_default();
-            let pid = found.pid.filter(|_| found.running == Some(true));
-            // Never signal a pid below 2: that would hit init, a process group or all processes.
-            let pid = pid.and_then(|pid| i32::try_from(pid).ok());
-            if let Some(pid) = pid.filter(|pid| *pid > 1)
-                && let Err(error) = kill(Pid::from_raw(pid), Signal::SIGKILL)
-            {
-                tracing::debug!(%error, pid, "failed to kill an abandoned command");
+            match process_tree(&client, &exec).await {
+                Ok(Some(tree)) => drop(tokio::task::spawn_blocking(move || tree.kill(order))),
+                Ok(None) => {}
+                Err(error) => tracing::debug!(%error, "failed to find an abandoned command"),
             }
         }));
     }
 }
 
+/// The processes of a command, once it has started. `None` if it never does, or if they are not processes of this machine.
+async fn process_tree(client: &bollard::Docker, exec: &str) -> Result<Option<ProcessTree>> {
+    for _ in 0..START_POLLS {
+        let found = client.inspect_exec(exec).await?;
+        if let (Some(leader), Some(id)) = (pid(&found), &found.container_id) {
+            let container = convert::container(client.inspect_container(id, None).await?);
+            // A runtime with virtual machines reports the same process for the container and for all of its commands.
+            let is_own = container.pid != leader.unsigned_abs() && !container.id.is_empty();
+            let cgroup = container.id;
+            return Ok(is_own.then_some(ProcessTree { leader, cgroup }));
+        }
+        if found.exit_code.is_some() {
+            break;
+        }
+        tokio::time::sleep(EXEC_POLL).await;
+    }
+    Ok(None)
+}
+
+fn pid(found: &ExecInspectResponse) -> Option<i32> {
+    i32::try_from(found.pid?).ok().filter(|pid| *pid > 1)
+}
+
+/// The engine reports a command that could not be started like one that has failed, with its own message as the output.
+fn exec_result(ended: &ExecInspectResponse, output: String) -> Result<ExecResult> {
+    if pid(ended).is_none() && output.starts_with("OCI runtime exec failed") {
+        return Err(Error::Refused(output.trim_end().to_owned()));
+    }
+    let code = ended.exit_code.unwrap_or(-1) as i32;
+    Ok(ExecResult { code, output })
+}
+
 impl Docker {
+    pub(super) async fn exec_inner(
+        &self,
+        id: &str,
+        argv: &[String],
+        order: KillOrder,
+    ) -> Result<ExecResult> {
+        let client = self.client(STREAM_TIMEOUT).await?;
+        let config = ExecConfig {
+            attach_stdout: Some(true),
+            attach_stderr: Some(true),
+            cmd: Some(argv.to_vec()),
+            ..ExecConfig::default()
+        };
+        let exec = client.create_exec(id, config).await?.id;
+        let mut guard = KillOnDrop {
+            client: client.clone().with_timeout(CALL_TIMEOUT),
+            exec: exec.clone(),
+            order,
+            has_ended: false,
+        };
+        let mut buffer = Vec::new();
+        if let StartExecResults::Attached { mut output, .. } =
+            client.start_exec(&exec, None).await?
+        {
+            while let Some(chunk) = output.try_next().await? {
+                let max_bytes = EXEC_OUTPUT_BYTES - buffer.len();
+                let bytes = chunk.into_bytes();
+                buffer.extend_from_slice(&bytes[..bytes.len().min(max_bytes)]);
+            }
+        }
+        // The output can end before the command does.
+        let mut found = guard.client.inspect_exec(&exec).await?;
+        while found.running == Some(true) {
+            tokio::time::sleep(EXEC_POLL).await;
+            found = guard.client.inspect_exec(&exec).await?;
+        }
+        guard.has_ended = true;
+        exec_result(&found, String::from_utf8_lossy(&buffer).into_owned())
+    }
+
     pub(super) async fn exec_create_inner(&self, id: &str, spec: &ExecSpec) -> Result<String> {
         let config = ExecConfig {
             attach_stdin: Some(spec.stdin),
