@@ -1,5 +1,6 @@
 //! Translates the containers of a pod into what the container runtime creates.
 
+pub(crate) mod capabilities;
 pub(crate) mod container_resources;
 pub(crate) mod downward_api;
 pub(crate) mod env;
@@ -10,5 +11,6 @@ pub(crate) mod mounts;
 pub(crate) mod recursive_read_only;
 pub(crate) mod security;
 pub(crate) mod spec;
+pub(crate) mod sysctls;
 
 pub use self::error::Error;

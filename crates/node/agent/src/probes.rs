@@ -16,6 +16,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::Runtime;
+use tokio::time::Instant;
 
 use crate::events::EventRecorder;
 use crate::node::NodeInfo;
@@ -63,6 +64,13 @@ pub enum Error {
     Runtime(#[from] kontiki_runtime::Error),
     #[error(transparent)]
     Io(#[from] io::Error),
+}
+
+impl Error {
+    /// Whether the probe could not be run, which says nothing about the container.
+    fn is_inconclusive(&self) -> bool {
+        matches!(self, Self::Runtime(_) | Self::UnknownPort(_))
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -131,13 +139,17 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
     let mut is_success = target.was_ready.then_some(true);
     let (mut streak, mut last) = (0, None);
     loop {
+        let began = Instant::now();
         let result = tokio::time::timeout(timeout, check::probe_once(&target, &probe)).await;
         let outcome = result.unwrap_or(Err(Error::Timeout(timeout)));
         let ok = outcome.is_ok();
-        streak = if last == Some(ok) { streak + 1 } else { 1 };
-        last = Some(ok);
+        let counts = !outcome.as_ref().is_err_and(Error::is_inconclusive);
+        if counts {
+            streak = if last == Some(ok) { streak + 1 } else { 1 };
+            last = Some(ok);
+        }
         report(&target, kind, outcome);
-        if streak >= if ok { successes } else { failures } && is_success != Some(ok) {
+        if counts && streak >= if ok { successes } else { failures } && is_success != Some(ok) {
             is_success = Some(ok);
             let container_id = target.container_id.clone();
             mailbox.verdict(ProbeResult {
@@ -156,7 +168,7 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
         } else {
             period
         };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep_until(began + pause).await;
     }
 }
 
@@ -167,7 +179,12 @@ fn report(target: &ProbeTarget, kind: ProbeKind, outcome: Result<Option<String>,
         Ok(Some(warning)) => ("ProbeWarning", "probe warning", warning),
         Err(error) => {
             METRICS.agent_probe_failures_total.inc();
-            ("Unhealthy", "probe failed", error.to_string())
+            let what = if error.is_inconclusive() {
+                "probe errored and resulted in unknown state"
+            } else {
+                "probe failed"
+            };
+            ("Unhealthy", what, error.to_string())
         }
     };
     let text = format!("{kind:?} {what}: {message}");

@@ -59,7 +59,11 @@ pub fn build(
     for (name, value) in services {
         result.entry(name).or_insert(value);
     }
-    Ok(result)
+    // The OCI runtime would refuse such a value too, with a message that may quote a secret.
+    match result.iter().find(|(_, value)| value.contains('\0')) {
+        Some((name, _)) => Err(Error::NulInVariable(name.clone())),
+        None => Ok(result),
+    }
 }
 
 fn from_source(

@@ -20,6 +20,12 @@ pub enum Error {
     ReadEnvFile(String, #[source] io::Error),
     #[error("environment file {0:?}: {1}")]
     ParseEnvFile(String, #[source] SyntaxError),
+    #[error("the value of the environment variable {0:?} contains a NUL byte")]
+    NulInVariable(String),
+    #[error("missing value for {0}")]
+    MissingSubPathVariables(String),
+    #[error("volume {0:?} cannot be mounted at the container's root directory")]
+    MountAtRoot(String),
     #[error("no volume {0:?} in the pod")]
     UnknownVolume(String),
     #[error("volume {0} has volumeMode Block, but is specified in volumeMounts")]

@@ -1,15 +1,18 @@
 //! The mounts of a container: volumes of its pod, and the files that the agent provides.
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice};
 use kontiki_runtime::{ContainerSpec, Device, ImageMount, Mount, RecursiveReadOnly};
+use nix::sys::statvfs::{FsFlags, statvfs};
 
 use super::env::expand;
 use super::spec::{message_file, message_path};
-use super::{Error, recursive_read_only};
+use super::{Error, recursive_read_only, security};
 use crate::files::with_path;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, is_read_only_volume};
@@ -30,18 +33,29 @@ pub fn add_volumes(
             return Err(Error::BlockVolumeMounted(mount.name.clone()));
         }
         let sub_path = match &mount.sub_path_expr {
-            Some(expression) => expand(expression, lookup),
+            Some(expression) => expand_sub_path(expression, lookup)?,
             None => mount.sub_path.clone().unwrap_or_default(),
         };
+        let mount_path = absolute(&mount.mount_path);
+        if mount_path == "/" {
+            return Err(Error::MountAtRoot(mount.name.clone()));
+        }
+        // Of two spellings of one path, the later mount hides the earlier. The engine would refuse the pair.
+        spec.images.retain(|earlier| earlier.target != mount_path);
+        spec.mounts.retain(|earlier| earlier.target != mount_path);
+        spec.relabel.remove(&mount_path);
         if let Some(image) = image_volume::engine_mounted_image(&volumes.node, pod, volume) {
             spec.images.push(ImageMount {
                 image,
                 sub_path,
-                target: mount.mount_path.clone(),
+                target: mount_path,
             });
             continue;
         }
         let mut source = volumes.source(pod, volume);
+        if security::is_labelled(spec) && may_relabel(&volumes.node, pod, volume, &source) {
+            spec.relabel.insert(mount_path.clone());
+        }
         if !sub_path.is_empty() {
             let target = volumes.node.pod_dir(pod.uid()).join(SUB_PATHS);
             let target = target.join(&container.name).join(idx.to_string());
@@ -50,7 +64,7 @@ pub fn add_volumes(
         }
         spec.mounts.push(Mount {
             source: text(&source),
-            target: mount.mount_path.clone(),
+            target: mount_path,
             read_only: mount.read_only == Some(true) || is_read_only_volume(volume),
             recursion: recursive_read_only::mode_of(mount),
             propagation: match mount.mount_propagation.as_deref() {
@@ -61,6 +75,52 @@ pub fn add_volumes(
         });
     }
     Ok(())
+}
+
+/// Expands a `subPathExpr`. A variable without a value is an error, because the path would name a directory that was not meant,
+/// and that other pods share.
+fn expand_sub_path(
+    expression: &str,
+    lookup: impl Fn(&str) -> Option<String>,
+) -> Result<String, Error> {
+    let missing = RefCell::new(BTreeSet::new());
+    let expanded = expand(expression, |name| {
+        let value = lookup(name).filter(|value| !value.is_empty());
+        if value.is_none() {
+            missing.borrow_mut().insert(name.to_owned());
+        }
+        value
+    });
+    let missing = Vec::from_iter(missing.into_inner());
+    if missing.is_empty() {
+        Ok(expanded)
+    } else {
+        Err(Error::MissingSubPathVariables(missing.join(", ")))
+    }
+}
+
+/// A path in a container without `.`, `..` and extra slashes. A relative one starts at the root.
+fn absolute(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
+        }
+    }
+    format!("/{}", parts.join("/"))
+}
+
+/// Whether the files of a volume may get a container's SELinux label. Those of the host and of file servers keep theirs, and a
+/// file system that is mounted read-only cannot be changed.
+fn may_relabel(node: &NodeInfo, pod: &Pod, volume: &Volume, source: &Path) -> bool {
+    let is_foreign = volume.host_path.is_some() || volume.nfs.is_some() || volume.image.is_some();
+    // CSI drivers mount volumes outside the data directory, in one that is named after the pod.
+    let is_managed =
+        source.starts_with(&node.data_dir) || source.iter().any(|part| part == pod.uid());
+    let is_writable = || statvfs(source).is_ok_and(|it| !it.flags().contains(FsFlags::ST_RDONLY));
+    !is_foreign && is_managed && is_writable()
 }
 
 /// Mounts the files that the agent provides, except where a volume is mounted already: those of `/etc`, and an empty one for the
@@ -75,21 +135,27 @@ pub fn add_files(
     let message = message_file(node, pod, &container.name, attempt);
     create_message_file(&message).map_err(with_path(&message))?;
     let etc = node.pod_dir(pod.uid()).join("etc");
-    let hostname = (!pod.on_host_network()).then(|| (etc.join("hostname"), "/etc/hostname"));
+    // As with containerd, only these two files are read-only if the root file system is.
+    let read_only = spec.read_only_root;
+    let hostname = (etc.join("hostname"), "/etc/hostname", read_only);
+    let message_path = absolute(message_path(container));
     let files = [
-        (etc.join("hosts"), "/etc/hosts"),
-        (etc.join("resolv.conf"), "/etc/resolv.conf"),
+        (etc.join("hosts"), "/etc/hosts", false),
+        (etc.join("resolv.conf"), "/etc/resolv.conf", read_only),
     ]
     .into_iter()
-    .chain(hostname);
-    for (source, target) in files.chain([(message, message_path(container))]) {
+    .chain((!pod.on_host_network()).then_some(hostname));
+    for (source, target, read_only) in files.chain([(message, message_path.as_str(), false)]) {
         let is_taken = spec.images.iter().any(|image| image.target == target)
             || spec.mounts.iter().any(|mount| mount.target == target);
         if !is_taken {
+            if security::is_labelled(spec) {
+                spec.relabel.insert(target.to_owned());
+            }
             spec.mounts.push(Mount {
                 source: text(&source),
                 target: target.to_owned(),
-                read_only: false,
+                read_only,
                 recursion: RecursiveReadOnly::Disabled,
                 propagation: "",
             });
@@ -138,4 +204,54 @@ fn volume<'a>(pod: &'a Pod, name: &str) -> Result<&'a Volume, Error> {
 
 fn text(path: &Path) -> String {
     path.to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::clock::ManualClock;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{TempDir, node_info};
+
+    #[test]
+    fn paths_become_absolute_and_clean() {
+        for (path, expected) in [
+            ("data", "/data"),
+            ("./a//b/", "/a/b"),
+            ("/a/../../b/.", "/b"),
+            ("/a:b,c", "/a:b,c"),
+            (".", "/"),
+        ] {
+            assert_eq!(absolute(path), expected);
+        }
+    }
+
+    #[test]
+    fn sub_path_needs_all_of_its_variables() {
+        let lookup = |name: &str| match name {
+            "POD" => Some("web".to_owned()),
+            "EMPTY" => Some(String::new()),
+            _ => None,
+        };
+        let expanded = expand_sub_path("$(POD)/$$(X)", lookup).unwrap();
+        assert_eq!(expanded, "web/$(X)");
+        let error = expand_sub_path("$(UNSET)/$(POD)/$(EMPTY)", lookup).unwrap_err();
+        assert_eq!(error.to_string(), "missing value for EMPTY, UNSET");
+    }
+
+    #[test]
+    fn files_of_the_host_keep_their_selinux_labels() {
+        let (dir, elsewhere) = (TempDir::new(), TempDir::new());
+        let node = node_info(ManualClock::new(0), Some(dir.to_path_buf()));
+        let may = |volume: serde_json::Value, source: &Path| {
+            let volume = serde_json::from_value(volume).unwrap();
+            may_relabel(&node, &Pod::default(), &volume, source)
+        };
+        let claim = || json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
+        assert!(may(json!({"name": "v", "emptyDir": {}}), &dir));
+        assert!(may(claim(), &dir));
+        assert!(!may(claim(), &elsewhere));
+        assert!(!may(json!({"name": "v", "hostPath": {"path": "/"}}), &dir));
+    }
 }

@@ -1,13 +1,13 @@
-//! The security settings of a container: users, groups, capabilities, seccomp, AppArmor.
+//! The security settings of a container: users, groups, capabilities, seccomp, AppArmor, SELinux.
 
 use std::path::{Component, Path};
 
 use k8s_openapi::api::core::v1::{
-    Container, Pod, PodSecurityContext, SeccompProfile, SecurityContext,
+    Container, Pod, PodSecurityContext, SELinuxOptions, SeccompProfile, SecurityContext,
 };
-use kontiki_runtime::{ContainerSpec, Image, Seccomp};
+use kontiki_runtime::{ContainerSpec, Image, Namespace, Seccomp};
 
-use super::Error;
+use super::{Error, capabilities};
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, log_name};
 
@@ -26,13 +26,18 @@ pub fn apply(
     let groups = pod_level.supplemental_groups.iter().flatten();
     let groups = groups.chain(&pod_level.fs_group);
     spec.groups = groups.map(ToString::to_string).collect();
-    let capabilities = own.capabilities.clone().unwrap_or_default();
     spec.privileged = own.privileged == Some(true);
-    spec.cap_add = capabilities.add.unwrap_or_default();
-    spec.cap_drop = capabilities.drop.unwrap_or_default();
+    (spec.cap_add, spec.cap_drop) = capabilities::resolve(container);
     spec.read_only_root = own.read_only_root_filesystem == Some(true);
     spec.no_new_privileges = own.allow_privilege_escalation == Some(false);
-    spec.seccomp = seccomp(node, own.seccomp_profile.or(pod_level.seccomp_profile))?;
+    // Neither seccomp nor SELinux confines a privileged container.
+    if spec.privileged {
+        spec.seccomp = Seccomp::Unconfined;
+    } else {
+        spec.seccomp = seccomp(node, own.seccomp_profile.or(pod_level.seccomp_profile))?;
+        let options = own.se_linux_options.or(pod_level.se_linux_options);
+        spec.selinux = selinux_label(options.as_ref());
+    }
     spec.apparmor = match own.app_armor_profile.or(pod_level.app_armor_profile) {
         Some(profile) if profile.type_ == "Localhost" => {
             profile.localhost_profile.unwrap_or_default()
@@ -41,6 +46,31 @@ pub fn apply(
         _ => String::new(),
     };
     Ok(())
+}
+
+/// The parts of an SELinux label that options set.
+pub fn selinux_label(options: Option<&SELinuxOptions>) -> Vec<String> {
+    let Some(options) = options else {
+        return Vec::new();
+    };
+    let parts = [
+        ("user", &options.user),
+        ("role", &options.role),
+        ("type", &options.type_),
+        ("level", &options.level),
+    ];
+    let given = parts.into_iter().filter_map(|(name, value)| {
+        let value = value.as_deref().filter(|value| !value.is_empty())?;
+        Some(format!("{name}:{value}"))
+    });
+    given.collect()
+}
+
+/// Whether a container has an SELinux label that its volumes need. The engine gives none to a privileged container, nor by
+/// default to one in the host's process or IPC namespace.
+pub fn is_labelled(spec: &ContainerSpec) -> bool {
+    let shares_host = spec.pid == Namespace::Host || spec.ipc == Namespace::Host;
+    !spec.privileged && (!shares_host || !spec.selinux.is_empty())
 }
 
 pub fn needs_apparmor(pod: &Pod) -> bool {
@@ -122,6 +152,33 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::testing::default_node_info;
+
+    #[test]
+    fn container_options_replace_the_pods_unless_it_is_privileged() {
+        let applied = |own: serde_json::Value| {
+            let pod = json!({"metadata": {}, "spec": {
+                "securityContext": {
+                    "seLinuxOptions": {"level": "s0:c1,c2", "role": ""},
+                    "seccompProfile": {"type": "RuntimeDefault"},
+                },
+                "containers": [{"name": "c", "securityContext": own}],
+            }});
+            let pod: Pod = serde_json::from_value(pod).unwrap();
+            let (node, container) = (default_node_info(), &pod.spec().containers[0]);
+            let mut spec = ContainerSpec::default();
+            apply(&mut spec, &node, &pod, container, &Image::default()).unwrap();
+            spec
+        };
+        let inherited = applied(json!({}));
+        assert_eq!(inherited.selinux, ["level:s0:c1,c2"]);
+        assert!(is_labelled(&inherited) && inherited.seccomp == Seccomp::Default);
+        let own = applied(json!({"seLinuxOptions": {"type": "spc_t"}}));
+        assert_eq!(own.selinux, ["type:spc_t"]);
+        let privileged = applied(json!({"privileged": true}));
+        assert!(privileged.selinux.is_empty() && !is_labelled(&privileged));
+        assert_eq!(privileged.seccomp, Seccomp::Unconfined);
+    }
 
     #[test]
     fn run_as_non_root_requires_a_numeric_non_root_user() {

@@ -9,7 +9,9 @@ use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, label
 
 use super::downward_api::PodAddresses;
 use super::env::{build, expand};
-use super::{Error, container_resources, etc_files, mounts, recursive_read_only, security};
+use super::{
+    Error, container_resources, etc_files, mounts, recursive_read_only, security, sysctls,
+};
 use crate::devices;
 use crate::events::EventRecorder;
 use crate::network::NetworkManager;
@@ -65,7 +67,7 @@ pub fn pause(
         _ => Namespace::Private,
     };
     let context = spec.security_context.as_ref();
-    let sysctls = context.and_then(|context| context.sysctls.as_ref());
+    let selinux = context.and_then(|context| context.se_linux_options.as_ref());
     ContainerSpec {
         name: name(pod, labels::PAUSE, attempt),
         image: PAUSE_IMAGE.to_owned(),
@@ -80,11 +82,8 @@ pub fn pause(
             ..ContainerResources::default()
         },
         oom_score_adj: container_resources::pause_oom_score(),
-        sysctls: sysctls
-            .into_iter()
-            .flatten()
-            .map(|sysctl| (sysctl.name.replace('/', "."), sysctl.value.clone()))
-            .collect(),
+        selinux: security::selinux_label(selinux),
+        sysctls: sysctls::for_sandbox(pod),
         ..ContainerSpec::default()
     }
 }

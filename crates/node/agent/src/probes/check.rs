@@ -2,10 +2,11 @@
 
 use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_runtime::Runtime;
+use kontiki_runtime::{ExecResult, Runtime};
 use tokio::net::TcpStream;
 
 use super::{Error, ProbeTarget, grpc, http};
+use crate::containers::env::expand;
 use crate::node::NodeInfo;
 
 /// Runs a probe once. A success may come with a warning.
@@ -13,7 +14,8 @@ pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<St
     let (node, runtime, container) = (&target.node, &target.runtime, &target.container);
     let (container_id, pod_ip) = (&target.container_id, &target.pod_ip);
     if let Some(action) = &probe.exec {
-        exec(runtime.as_ref(), container_id, action).await?;
+        let argv = probe_command(container, action);
+        check_exit(runtime.probe(container_id, &argv).await?)?;
         return Ok(None);
     }
     if !node.writes_files {
@@ -43,7 +45,8 @@ pub async fn hook(
     handler: &LifecycleHandler,
 ) -> Result<(), Error> {
     if let Some(action) = &handler.exec {
-        return exec(runtime, container_id, action).await;
+        let argv = action.command.as_deref().unwrap_or_default();
+        return check_exit(runtime.exec(container_id, argv).await?);
     }
     if let Some(action) = &handler.sleep {
         tokio::time::sleep(std::time::Duration::from_secs(action.seconds.max(0) as u64)).await;
@@ -55,9 +58,19 @@ pub async fn hook(
     }
 }
 
-async fn exec(runtime: &dyn Runtime, container_id: &str, action: &ExecAction) -> Result<(), Error> {
-    let argv = action.command.as_deref().unwrap_or_default();
-    let result = runtime.exec(container_id, argv).await?;
+/// The command of a probe, with `$(VAR)` expanded. Like a kubelet, this knows only the literal values in `env`: a variable with
+/// `valueFrom` is empty, and one from `envFrom` is unknown. Commands of hooks are not expanded.
+fn probe_command(container: &Container, action: &ExecAction) -> Vec<String> {
+    let lookup = |name: &str| {
+        let mut variables = container.env.iter().flatten();
+        let variable = variables.rfind(|variable| variable.name == name)?;
+        Some(variable.value.clone().unwrap_or_default())
+    };
+    let words = action.command.iter().flatten();
+    words.map(|word| expand(word, lookup)).collect()
+}
+
+fn check_exit(result: ExecResult) -> Result<(), Error> {
     if result.code == 0 {
         return Ok(());
     }
@@ -98,4 +111,26 @@ pub(super) fn port(container: &Container, port: &IntOrString) -> Result<u16, Err
         .and_then(|number| u16::try_from(number).ok())
         .filter(|port| *port > 0)
         .ok_or_else(|| Error::UnknownPort(port.clone()))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn probe_command_expands_literal_variables() {
+        let container = json!({"name": "c", "env": [
+            {"name": "FILE", "value": "/old"},
+            {"name": "FILE", "value": "/new"},
+            {"name": "IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}},
+        ]});
+        let action = json!({"command": ["$(FILE)", "<$(IP)>", "$(date)", "$$(FILE)"]});
+        let argv = probe_command(
+            &from_value(container).unwrap(),
+            &from_value(action).unwrap(),
+        );
+        assert_eq!(argv, ["/new", "<>", "$(date)", "$(FILE)"]);
+    }
 }
