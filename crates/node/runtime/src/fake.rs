@@ -258,7 +258,7 @@ impl Fake {
                 image_id: images::id(&spec.image),
                 stop_signal: "SIGTERM".into(),
                 created_ms,
-                resources: spec.resources,
+                resources: spec.resources.effective(),
                 log_path: "/dev/null".into(),
             };
             state.calls.push(format!("create {}", spec.name));

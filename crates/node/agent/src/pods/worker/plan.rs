@@ -344,7 +344,7 @@ impl Planner<'_> {
 /// The desired resources of a running container, if they differ from its current ones.
 pub fn desired_resources(pod: &Pod, running: &Container) -> Option<ContainerResources> {
     let spec = pod.container(running.container())?;
-    let desired = container_resources::compute(pod, spec).ok()?;
+    let desired = container_resources::compute(pod, spec).ok()?.effective();
     (desired != running.resources).then_some(desired)
 }
 

@@ -9,7 +9,7 @@ use kontiki_network::{HostPort, PodAttachment};
 use kontiki_runtime::{Error as RuntimeError, labels};
 
 use super::Worker;
-use crate::containers::{etc_files, spec};
+use crate::containers::{etc_files, spec, sysctls};
 use crate::images;
 use crate::network::services::protocol;
 use crate::pod::PodExt as _;
@@ -160,6 +160,9 @@ impl Worker {
         }
         let attached = self.attach(id.clone(), pid, address).await?;
         self.set_pod_ip(attached);
+        if self.deps.node.writes_files {
+            sysctls::set_for_interfaces(&self.pod, pid)?;
+        }
         if address.is_none() {
             // The pod's files were written before its address was known.
             self.write_etc()?;

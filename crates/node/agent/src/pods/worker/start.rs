@@ -67,6 +67,9 @@ impl Worker {
         {
             container_spec.pid = Namespace::Of(id);
         }
+        if let Some(text) = crate::containers::capabilities::warning(spec) {
+            self.record_warning(Some(&spec.name), "UnknownCapability", &text);
+        }
         self.launch(spec, &container_spec).await
     }
 

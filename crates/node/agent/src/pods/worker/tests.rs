@@ -18,6 +18,7 @@ use crate::components::Components;
 use crate::testing::{self, EPOCH_MS, TempDir};
 
 mod images;
+mod normalizing;
 mod preemption;
 mod reclaiming;
 mod resizes;
