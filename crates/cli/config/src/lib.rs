@@ -155,6 +155,9 @@ pub struct AgentConfig {
     pub eviction_hard: BTreeMap<String, String>,
     /// Kernel settings that pods may change in addition to the safe ones. A `*` at the end matches any suffix.
     pub allowed_unsafe_sysctls: Vec<String>,
+    /// The soft and hard limit of open files in containers; 0 leaves it to the container engine. Defaults to 1,048,576, or less
+    /// if the machine does not allow that.
+    pub container_open_files: Option<u64>,
     /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the container engine. The agent's
     /// systemd unit must stop before the engine's (`After=docker.service`).
     pub shutdown_grace_period: u64,
@@ -233,6 +236,7 @@ impl Default for AgentConfig {
             system_reserved: BTreeMap::new(),
             eviction_hard: BTreeMap::new(),
             allowed_unsafe_sysctls: Vec::new(),
+            container_open_files: None,
             shutdown_grace_period: 30,
             static_pod_path: None,
             cni_config_dir: None,

@@ -186,7 +186,9 @@ fn node(config: &AgentConfig) -> Result<Node> {
         node_name: config.node_name.clone(),
         replicas: process::replica_picker(&config.servers, &config.data_dir),
         tls: renewal::node_tls(credentials).into(),
-        runtime: Arc::new(Docker::new(&config.docker_host)),
+        runtime: Arc::new(
+            Docker::new(&config.docker_host).with_open_files(config.container_open_files),
+        ),
         network: NetworkConfig::Linux {
             mtu: MTU,
             plugins: plugins(config),
