@@ -151,16 +151,19 @@ fn environment(
 fn readiness_probe(service: &mut Mapping<'_>) -> Result<Option<Value>> {
     let mut check = service.nested("healthcheck")?;
     let test = check.take("test");
+    let shell = |line: &str| json!(["/bin/sh", "-c", literal(line)]);
     let command = match &test {
         None => None,
-        Some(Value::String(line)) => Some(json!(["/bin/sh", "-c", line])),
+        Some(Value::String(line)) => Some(shell(line)),
         Some(Value::Array(items)) => match items.split_first() {
-            Some((kind, rest)) if kind == "CMD" => Some(json!(rest)),
-            Some((kind, rest)) if kind == "CMD-SHELL" => Some(json!([
-                "/bin/sh",
-                "-c",
-                rest.first().map(scalar).transpose()?.unwrap_or_default()
-            ])),
+            Some((kind, rest)) if kind == "CMD" => {
+                let words = rest.iter().map(|word| Ok(literal(&scalar(word)?)));
+                Some(json!(words.collect::<Result<Vec<_>>>()?))
+            }
+            Some((kind, rest)) if kind == "CMD-SHELL" => {
+                let line = rest.first().map(scalar).transpose()?;
+                Some(shell(&line.unwrap_or_default()))
+            }
             _ => None,
         },
         Some(_) => bail!("{}: expected a string or a list", check.path("test")),

@@ -51,14 +51,29 @@ pub fn bytes(text: &str) -> Result<i64> {
     Ok((number * 1024_f64.powi(power)) as i64)
 }
 
-/// Escapes `$(NAME)`, which Kubernetes would expand and Compose does not.
+/// Escapes `$(NAME)` and `$$`, which Kubernetes would expand and Compose does not.
 pub fn literal(text: &str) -> String {
-    text.replace("$(", "$$(")
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        if matches!(c, '$' | '(') && escaped.ends_with('$') {
+            escaped.push('$');
+        }
+        escaped.push(c);
+    }
+    escaped
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_what_kubernetes_would_expand_is_escaped() {
+        assert_eq!(
+            literal("$HOME $(date) $$ $$(x)"),
+            "$HOME $$(date) $$$ $$$$(x)"
+        );
+    }
 
     #[test]
     fn parses_durations_and_sizes() {
