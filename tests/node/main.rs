@@ -10,6 +10,7 @@ mod containers;
 mod cron;
 mod csi;
 mod dns;
+mod docker_differences;
 mod dual_stack;
 mod engine;
 mod idle;
