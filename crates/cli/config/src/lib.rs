@@ -161,6 +161,9 @@ pub struct AgentConfig {
     pub allowed_unsafe_sysctls: Vec<String>,
     /// The file with the resolvers and search domains for pods; detected by default. The empty path means none.
     pub resolv_conf: Option<PathBuf>,
+    /// The soft and hard limit of open files in containers; 0 leaves it to the container engine. Defaults to 1,048,576, or less
+    /// if the machine does not allow that.
+    pub container_open_files: Option<u64>,
     /// Seconds that pods get to terminate when the machine shuts down; 0 leaves them to the container engine. The agent's
     /// systemd unit must stop before the engine's (`After=docker.service`).
     pub shutdown_grace_period: u64,
@@ -245,6 +248,7 @@ impl Default for AgentConfig {
             eviction_hard: BTreeMap::new(),
             allowed_unsafe_sysctls: Vec::new(),
             resolv_conf: None,
+            container_open_files: None,
             shutdown_grace_period: 30,
             static_pod_path: None,
             pod_network: None,

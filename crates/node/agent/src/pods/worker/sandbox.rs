@@ -10,7 +10,7 @@ use kontiki_network::{HostPort, PodAttachment};
 use kontiki_runtime::{Error as RuntimeError, labels};
 
 use super::{RESYNC_PERIOD, RETRY, Worker};
-use crate::containers::{etc_files, spec};
+use crate::containers::{etc_files, spec, sysctls};
 use crate::images;
 use crate::network::services::protocol;
 use crate::pod::PodExt as _;
@@ -255,6 +255,9 @@ impl Worker {
         }
         let attached = self.attach(id.clone(), pid, address).await?;
         self.set_pod_ip(attached);
+        if self.deps.node.writes_files {
+            sysctls::set_for_interfaces(&self.pod, pid)?;
+        }
         if address.is_none() {
             // The pod's files were written before its address was known.
             self.write_etc()?;

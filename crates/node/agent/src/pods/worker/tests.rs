@@ -22,6 +22,7 @@ mod clock;
 mod host_address;
 mod images;
 mod meddling;
+mod normalizing;
 mod preemption;
 mod reclaiming;
 mod resizes;
