@@ -109,6 +109,10 @@ pub struct ContainerSpec {
     pub runtime: String,
     /// Devices by their Container Device Interface (CDI) names.
     pub cdi_devices: Vec<String>,
+    /// Annotations for the OCI runtime. Engines before Docker 24 ignore them.
+    pub annotations: BTreeMap<String, String>,
+    /// A path with the `cgroupfs` driver, a slice with the `systemd` driver; empty for the engine's default.
+    pub cgroup_parent: String,
     /// `Private` starts with only a loopback interface, and the agent connects it.
     pub network: Namespace,
     pub ipc: Namespace,

@@ -84,6 +84,8 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
         devices: Some(spec.devices.iter().map(device).collect()),
         runtime: Some(spec.runtime.clone()).filter(|name| !name.is_empty()),
         device_requests: cdi_devices(&spec.cdi_devices),
+        annotations: (!spec.annotations.is_empty()).then(|| to_map(&spec.annotations)),
+        cgroup_parent: Some(spec.cgroup_parent.clone()).filter(|name| !name.is_empty()),
         log_config: Some(HostConfigLogConfig {
             typ: Some("json-file".into()),
             config: Some(HashMap::from([
