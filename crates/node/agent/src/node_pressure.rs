@@ -26,6 +26,8 @@ pub struct NodePressure {
     disk_ms: AtomicU64,
     /// The engine's storage directory, which is often on a separate disk.
     engine_dir: Mutex<PathBuf>,
+    /// How much memory is left until all pods together reach their limit; `None` if they have none.
+    free_pod_memory: Mutex<Option<u64>>,
 }
 
 fn is_recent(seen_ms: &AtomicU64, now_ms: u64) -> bool {
@@ -41,6 +43,21 @@ impl NodePressure {
     /// Empty until the engine has reported it.
     pub fn engine_dir(&self) -> PathBuf {
         self.engine_dir.lock().clone()
+    }
+
+    pub fn set_free_pod_memory(&self, bytes: Option<u64>) {
+        *self.free_pod_memory.lock() = bytes;
+    }
+
+    /// The free memory of the machine, or what is left of the pods' common limit if that is less (the kubelet's
+    /// `memory.available` and `allocatableMemory.available`).
+    pub fn memory(&self, thresholds: Thresholds) -> ResourceLevel {
+        let for_pods = self.free_pod_memory.lock().unwrap_or(u64::MAX);
+        ResourceLevel {
+            resource: "memory",
+            free: machine::memory_bytes("MemAvailable").min(for_pods),
+            threshold: thresholds.memory.resolve(machine::memory_bytes("MemTotal")),
+        }
     }
 
     /// Whether there was memory pressure within the transition period.
@@ -92,15 +109,6 @@ impl ResourceLevel {
     }
 }
 
-pub fn memory(thresholds: Thresholds) -> ResourceLevel {
-    let size = machine::memory_bytes("MemTotal");
-    ResourceLevel {
-        resource: "memory",
-        free: machine::memory_bytes("MemAvailable"),
-        threshold: thresholds.memory.resolve(size),
-    }
-}
-
 /// The first of space and inodes, on the data directory's and the engine's disks, that is below its threshold. If none is, the
 /// space of the data directory.
 pub fn storage(node: &NodeInfo, pressure: &NodePressure) -> ResourceLevel {
@@ -131,7 +139,7 @@ pub fn check(node: &NodeInfo, pressure: &NodePressure) -> (bool, bool) {
         return (false, false);
     }
     let now_ms = node.now_ms();
-    if memory(node.thresholds).is_low() {
+    if pressure.memory(node.thresholds).is_low() {
         pressure.memory_ms.store(now_ms, Ordering::Relaxed);
     }
     if storage(node, pressure).is_low() {

@@ -10,9 +10,8 @@ use nix::mount::{MsFlags, mount};
 
 use super::Error;
 use super::dirs::{is_mounted, make_dir};
-use crate::containers::container_resources::limit_of;
+use crate::cgroups::Limits;
 use crate::node::NodeInfo;
-use crate::pod::PodExt as _;
 
 /// Creates the directory once. Its content stays for the lifetime of the pod.
 pub fn ensure(
@@ -28,7 +27,8 @@ pub fn ensure(
         other => return Err(Error::UnsupportedMedium(other.to_owned())),
     };
     if in_memory && !is_mounted(root)? {
-        let size = size_bytes(node, pod, source)?;
+        let size_limit = source.size_limit.as_ref().map(|it| memory_bytes(&it.0));
+        let size = size_bytes(node, pod, size_limit.transpose()?);
         make_dir(root, 0o777)?;
         mount_memory(root, size)?;
     } else if root.exists() {
@@ -43,12 +43,12 @@ pub fn ensure(
 }
 
 /// Mounts a tmpfs for secrets. Falls back to the disk without the privilege to mount, as in this crate's tests.
-pub(crate) fn in_memory(node: &NodeInfo, root: &Path) -> io::Result<()> {
+pub(crate) fn in_memory(node: &NodeInfo, pod: &Pod, root: &Path) -> io::Result<()> {
     if is_mounted(root)? {
         return Ok(());
     }
     make_dir(root, 0o755)?;
-    match mount_memory(root, i128::from(node.capacity.memory_bytes)) {
+    match mount_memory(root, size_bytes(node, pod, None)) {
         Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
             tracing::warn!(dir = %root.display(), "secrets of pods are on disk, because the agent cannot mount a tmpfs");
             Ok(())
@@ -57,19 +57,45 @@ pub(crate) fn in_memory(node: &NodeInfo, root: &Path) -> io::Result<()> {
     }
 }
 
-/// The volume's `sizeLimit`, capped by the pod's and the node's memory (upstream's `SizeMemoryBackedVolumes`).
-fn size_bytes(node: &NodeInfo, pod: &Pod, source: &EmptyDirVolumeSource) -> Result<i128, Error> {
-    let containers = pod.spec().containers.iter();
-    let limits = containers.filter_map(|container| limit_of(&container.resources, "memory"));
-    let pod_limit: Result<i128, _> = limits.map(|limit| memory_bytes(&limit.0)).sum();
-    let size_limit = source.size_limit.as_ref();
-    let size_limit = size_limit.map_or(Ok(0), |limit| memory_bytes(&limit.0));
-    let limits = [pod_limit?, size_limit?].into_iter().filter(|it| *it > 0);
-    Ok(limits.fold(node.capacity.memory_bytes.into(), i128::min))
+/// The least of the node's allocatable memory, the limit of the pod's cgroup and the volume's `sizeLimit` (upstream
+/// `calculateEmptyDirMemorySize`).
+fn size_bytes(node: &NodeInfo, pod: &Pod, size_limit: Option<i128>) -> i128 {
+    let pod_limit = Limits::of_pod(pod).memory_bytes.map(i128::from);
+    let limits = pod_limit.into_iter().chain(size_limit).filter(|it| *it > 0);
+    limits.fold(node.allocatable.memory_bytes.into(), i128::min)
 }
 
 fn mount_memory(root: &Path, size_bytes: i128) -> io::Result<()> {
     let options = format!("size={size_bytes},mode=0777");
     let (kind, flags) = (Some("tmpfs"), MsFlags::empty());
     mount(kind, root, kind, flags, Some(options.as_str())).map_err(io::Error::from)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn memory_volume_is_capped_by_the_node_the_pod_and_its_size_limit() {
+        let mut node = crate::testing::default_node_info();
+        node.allocatable.memory_bytes = 900 << 20;
+        let mebibytes = |spec: &Value, size_limit: Option<i128>| {
+            let pod = serde_json::from_value(json!({"metadata": {}, "spec": spec})).unwrap();
+            size_bytes(&node, &pod, size_limit.map(|it| it << 20)) >> 20
+        };
+        let limited = json!({"name": "a", "resources": {"limits": {"memory": "16Mi"}}});
+        let mut spec = json!({"containers": [limited, {"name": "b"}]});
+        assert_eq!(mebibytes(&spec, None), 900);
+        assert_eq!(mebibytes(&spec, Some(0)), 900);
+        assert_eq!(mebibytes(&spec, Some(500)), 500);
+        assert_eq!(mebibytes(&spec, Some(2000)), 900);
+        spec["resources"] = json!({"limits": {"memory": "100Mi"}});
+        assert_eq!(mebibytes(&spec, Some(500)), 100);
+        assert_eq!(
+            mebibytes(&json!({"containers": [limited, limited]}), None),
+            32
+        );
+    }
 }

@@ -11,6 +11,7 @@ use kontiki_runtime::{ContainerResources, Error as RuntimeError};
 use super::Worker;
 use super::plan::Resize;
 use super::pod_containers::ContainerExt as _;
+use super::provision::cgroup_error;
 use crate::pod::PodExt as _;
 
 const DEFERRED_MS: u64 = 10_000;
@@ -80,11 +81,13 @@ impl Worker {
         id: &str,
         resources: ContainerResources,
     ) -> Result<(), RuntimeError> {
-        let result = match self.check_memory_usage(id, resources).await {
-            Ok(()) => self.deps.runtime.update(id, resources).await,
-            error => error,
+        let updated = async {
+            self.check_memory_usage(id, resources).await?;
+            let prepared = self.deps.cgroups.prepare_resize(&self.pod).await;
+            prepared.map_err(cgroup_error)?;
+            self.deps.runtime.update(id, resources).await
         };
-        match result {
+        match updated.await {
             Ok(()) => {
                 self.state.resize = None;
                 let message = "Pod resize completed";
