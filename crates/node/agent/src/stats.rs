@@ -14,10 +14,11 @@ use std::time::Duration;
 use disks::{Disks, VolumeUsage};
 use futures::{StreamExt as _, stream};
 use kontiki_runtime::{Container, ContainerState, Disk, Result, Runtime, Stats, labels};
+use tokio::time::Instant;
 use traffic::Traffic;
 
-use crate::machine;
 use crate::node::NodeInfo;
+use crate::{cgroups, machine};
 
 /// Requests within this time share the same measurement.
 const CACHE_MS: u64 = 5_000;
@@ -25,7 +26,8 @@ const CACHE_MS: u64 = 5_000;
 const STALE_MS: u64 = 120_000;
 /// Pause between two samples when there is no recent one to compare with.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-const CONCURRENCY: usize = 8;
+/// An engine that is asked for usage answers all waiting requests together, about once a second.
+const CONCURRENCY: usize = 64;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct CpuMemoryUsage {
@@ -94,20 +96,32 @@ impl StatsSampler {
     pub async fn take(&self, node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
         let mut last = self.last.lock().await;
         let now = node.now_ms();
-        let age = |usage: &Usage| now.saturating_sub(usage.node.at_ms);
+        // A sample from the future, which the clock was set back after, is as useless as an old one.
+        let age = |usage: &Usage| now.checked_sub(usage.node.at_ms).unwrap_or(u64::MAX);
         if let Some(usage) = last.as_ref()
             && age(usage) < CACHE_MS
             && usage.node.cpu_nano_cores.is_some()
         {
             return Ok(usage.clone());
         }
-        if last.as_ref().is_none_or(|usage| age(usage) > STALE_MS) {
-            *last = Some(measure(node, runtime).await?);
-            tokio::time::sleep(SAMPLE_INTERVAL).await;
-        }
+        let started = (Instant::now(), node_usage(node));
         let mut usage = measure(node, runtime).await?;
-        if let Some(before) = last.as_ref() {
-            compare(before, &mut usage);
+        match last.as_ref().filter(|usage| age(usage) <= STALE_MS) {
+            Some(before) => compare(before, &mut usage),
+            // The API does not wait long enough for two slow measurements.
+            None if started.0.elapsed() >= SAMPLE_INTERVAL => {
+                let before = Usage {
+                    node: started.1,
+                    ..Usage::default()
+                };
+                compare(&before, &mut usage);
+            }
+            None => {
+                let before = last.insert(usage);
+                tokio::time::sleep(SAMPLE_INTERVAL).await;
+                usage = measure(node, runtime).await?;
+                compare(before, &mut usage);
+            }
         }
         *last = Some(usage.clone());
         Ok(usage)
@@ -123,14 +137,12 @@ fn compare(before: &Usage, usage: &mut Usage) {
         .map(|container| (container.id.as_str(), container.used))
         .collect();
     for container in &mut usage.containers {
-        // A container without a previous sample is assumed to have used all of its CPU time in the last second.
+        // A container without a previous sample gets its average since it started, over at least a second.
         let before = existing.get(container.id.as_str()).copied();
         let before = before.unwrap_or(CpuMemoryUsage {
-            at_ms: usage
-                .node
-                .at_ms
-                .min(container.used.at_ms)
-                .saturating_sub(1000),
+            at_ms: container
+                .started_ms
+                .min(container.used.at_ms.saturating_sub(1000)),
             ..CpuMemoryUsage::default()
         });
         container.used.cpu_nano_cores = rate(before, container.used);
@@ -153,7 +165,10 @@ async fn measure(node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
         if is_pause {
             return Some(Sample::Pod(sent(&found)));
         }
-        let stats = runtime.stats(&summary.id).await.ok()?;
+        let stats = match cgroups::usage::of_container(&found) {
+            Some(stats) => stats,
+            None => runtime.stats(&summary.id).await.ok()?,
+        };
         Some(Sample::Container(used(node, found, stats)))
     });
     // Containers that exit meanwhile are skipped.
@@ -170,21 +185,24 @@ async fn measure(node: &NodeInfo, runtime: &dyn Runtime) -> Result<Usage> {
     containers
         .sort_by_cached_key(|it| (it.namespace.clone(), it.pod.clone(), it.container.clone()));
     pods.sort_by(|a, b| (&a.namespace, &a.pod).cmp(&(&b.namespace, &b.pod)));
-    let total = machine::memory_bytes("MemTotal");
-    let used = CpuMemoryUsage {
-        at_ms: node.now_ms(),
-        cpu_ns: machine::cpu_ns(),
-        cpu_nano_cores: None,
-        memory_bytes: total.saturating_sub(machine::memory_bytes("MemFree")),
-        working_set_bytes: total.saturating_sub(machine::memory_bytes("MemAvailable")),
-    };
     Ok(Usage {
-        node: used,
+        node: node_usage(node),
         links: traffic::of_process(std::process::id()),
         containers,
         sent: pods,
         volumes: Vec::new(),
     })
+}
+
+fn node_usage(node: &NodeInfo) -> CpuMemoryUsage {
+    let total = machine::memory_bytes("MemTotal");
+    CpuMemoryUsage {
+        at_ms: node.now_ms(),
+        cpu_ns: machine::cpu_ns(),
+        cpu_nano_cores: None,
+        memory_bytes: total.saturating_sub(machine::memory_bytes("MemFree")),
+        working_set_bytes: total.saturating_sub(machine::memory_bytes("MemAvailable")),
+    }
 }
 
 enum Sample {
@@ -251,6 +269,7 @@ mod tests {
     fn usage(at_ms: u64, containers: &[(&str, u64)]) -> Usage {
         let containers = containers.iter().map(|(id, cpu_ns)| ContainerUsage {
             id: (*id).into(),
+            started_ms: 2_000,
             used: used(at_ms, *cpu_ns),
             ..ContainerUsage::default()
         });
@@ -259,6 +278,16 @@ mod tests {
             containers: containers.collect(),
             ..Usage::default()
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn sample_is_not_reused_after_the_clock_was_set_back() {
+        let agent = crate::testing::agent_in(None);
+        let mut future = usage(agent.node.now_ms() + 3_600_000, &[("gone", 0)]);
+        future.node.cpu_nano_cores = Some(1);
+        *agent.sampler.last.lock().await = Some(future);
+        let taken = agent.sampler.take(&agent.node, &*agent.runtime).await;
+        assert_eq!(taken.unwrap().containers, []);
     }
 
     #[test]
@@ -271,7 +300,7 @@ mod tests {
         compare(&before, &mut after);
         let containers = after.containers.iter();
         let rates: Vec<_> = containers.flat_map(|it| it.used.cpu_nano_cores).collect();
-        assert_eq!(rates, [500_000_000, 0, 500_000_000]);
+        assert_eq!(rates, [500_000_000, 0, 50_000_000]);
         assert_eq!(after.node.cpu_nano_cores, Some(1_000_000_000));
         assert_eq!(rate(used(5, 0), used(5, 9)), None);
     }
