@@ -60,6 +60,8 @@ pub enum Error {
     UnsupportedPlugin(String),
     #[error("none of the driver's API versions is supported: {}", .0.join(", "))]
     UnsupportedVersions(Vec<String>),
+    #[error(transparent)]
+    DevicePlugin(Box<crate::devices::plugins::Error>),
     #[error("AttachVolume.Attach failed: {0}")]
     AttachFailed(String),
     #[error("volume attachment {0} is not attached yet")]
@@ -112,6 +114,11 @@ impl CsiDrivers {
             volume_locks: Mutex::default(),
             changed: Notify::new(),
         }
+    }
+
+    /// The kubelet's root directory.
+    pub fn root(&self) -> &Path {
+        &self.root
     }
 
     /// Serializes mounting and unmounting a volume. Otherwise, one pod could start to use a volume while another one unmounts
