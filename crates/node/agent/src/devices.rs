@@ -4,9 +4,12 @@
 //! Prepared devices are recorded in the pod's directory, so that they survive a restart of the agent. Containers get them by
 //! their Container Device Interface (CDI) names.
 //!
+//! Device plugins, the older way to provide devices, are in `plugins`.
+//!
 //! Not supported: device health, and removing the ResourceSlices of a driver that is gone.
 
 mod drivers;
+pub mod plugins;
 #[cfg(test)]
 mod tests;
 
@@ -160,10 +163,14 @@ impl PreparedDevice {
     }
 }
 
-/// Unprepares those claims of a pod that no other pod uses.
+/// Frees the devices that a pod has from device plugins, and unprepares those of its claims that no other pod uses.
 pub async fn unprepare(node: &NodeInfo, devices: &DraDrivers, pod_uid: &str) -> Result<(), Error> {
+    if !node.writes_files {
+        return Ok(());
+    }
+    plugins::release(node, pod_uid)?;
     let path = record_path(node, pod_uid);
-    if !node.writes_files || !path.exists() {
+    if !path.exists() {
         return Ok(());
     }
     let _guard = devices.lock().await;

@@ -1,4 +1,4 @@
-//! Registers CSI and DRA drivers when their sockets appear in `plugins_registry`, and maintains the CSINode object.
+//! Registers CSI drivers, DRA drivers and device plugins when their sockets appear in `plugins_registry`, and maintains the CSINode object.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,6 +14,8 @@ use super::messages::{Driver, Empty, PluginInfo, RegistrationStatus, call, conne
 use crate::cache::ObjectCache;
 use crate::csi::{CsiDrivers, Error};
 use crate::devices::DraDrivers;
+use crate::devices::plugins::DevicePlugins;
+use crate::kubelet_dir;
 use crate::node::NodeInfo;
 use crate::session::api_client::{self, ApiClient};
 
@@ -21,6 +23,7 @@ use crate::session::api_client::{self, ApiClient};
 const PERIOD: Duration = Duration::from_secs(5);
 /// The timeout of a registration, after which it is retried with the next scan. Other plugins have to wait in the meantime.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
+const DEVICE_PLUGIN: &str = "DevicePlugin";
 
 /// A socket and its creation time, which changes when a driver is restarted.
 type Socket = (PathBuf, SystemTime);
@@ -31,6 +34,7 @@ pub struct PluginWatcher {
     pub cache: Arc<ObjectCache>,
     pub csi: Arc<CsiDrivers>,
     pub devices: Arc<DraDrivers>,
+    pub device_plugins: Arc<DevicePlugins>,
     pub api_client: Arc<ApiClient>,
 }
 
@@ -40,7 +44,14 @@ impl PluginWatcher {
         if !self.node.writes_files {
             return;
         }
-        let dir = self.csi.root.join("plugins_registry");
+        if let Err(error) = kubelet_dir::enter(&self.csi.root, &self.node) {
+            tracing::warn!(%error, "failed to create the directories of CSI drivers and device plugins");
+        }
+        tokio::join!(self.device_plugins.serve(), self.scan());
+    }
+
+    async fn scan(&self) {
+        let dir = self.csi.root.join(kubelet_dir::PLUGINS_REGISTRY);
         let mut plugins: BTreeMap<Socket, Plugin> = BTreeMap::new();
         // The uid of the Node whose CSINode object is up to date. After a restart, the object may list drivers that are gone.
         let mut synced_uid: Option<String> = None;
@@ -83,7 +94,8 @@ impl PluginWatcher {
                         .retain(|_, it| !matches!(it, Plugin::Volumes(other) if *other == name));
                     any = true;
                 }
-                Some(Plugin::Devices) => self.devices.forget(&socket.0),
+                Some(Plugin::Claims) => self.devices.forget(&socket.0),
+                Some(Plugin::Devices(endpoint)) => self.device_plugins.forget(&endpoint),
                 None => {}
             }
         }
@@ -95,7 +107,8 @@ impl PluginWatcher {
         let registered = tokio::time::timeout(REGISTRATION_TIMEOUT, self.register(&socket.0)).await;
         let timed_out = |_| Err(Error::RegistrationTimeout(socket.0.clone()));
         match registered.unwrap_or_else(timed_out) {
-            Ok(plugin) => {
+            Ok(None) => None,
+            Ok(Some(plugin)) => {
                 tracing::info!(?plugin, socket = %socket.0.display(), "registered a driver");
                 Some((socket, plugin))
             }
@@ -106,10 +119,14 @@ impl PluginWatcher {
         }
     }
 
-    async fn register(&self, socket: &Path) -> Result<Plugin, Error> {
+    /// Returns `None` for a device plugin that is left to another agent of this machine.
+    async fn register(&self, socket: &Path) -> Result<Option<Plugin>, Error> {
         let channel = connect(socket).await?;
         let path = "/pluginregistration.Registration/GetInfo";
         let info: PluginInfo = call(channel.clone(), path, Empty {}).await?;
+        if info.kind == DEVICE_PLUGIN && !self.device_plugins.is_serving() {
+            return Ok(None);
+        }
         let result = self.add_plugin(socket, &info).await;
         let answer = RegistrationStatus {
             plugin_registered: result.is_ok(),
@@ -120,7 +137,7 @@ impl PluginWatcher {
         };
         let path = "/pluginregistration.Registration/NotifyRegistrationStatus";
         let _: Empty = call(channel, path, answer).await?;
-        result
+        result.map(Some)
     }
 
     async fn add_plugin(&self, socket: &Path, info: &PluginInfo) -> Result<Plugin, Error> {
@@ -133,7 +150,21 @@ impl PluginWatcher {
             }
             "DRAPlugin" => {
                 self.devices.register(socket, info)?;
-                Ok(Plugin::Devices)
+                Ok(Plugin::Claims)
+            }
+            DEVICE_PLUGIN => {
+                // Without a socket of its own, a plugin serves on the one that it registered with.
+                let endpoint = match info.endpoint.as_str() {
+                    "" => socket,
+                    endpoint => Path::new(endpoint),
+                };
+                let versions = &info.supported_versions;
+                let registered = self
+                    .device_plugins
+                    .register(&info.name, versions, endpoint)
+                    .await;
+                registered.map_err(|error| Error::DevicePlugin(error.into()))?;
+                Ok(Plugin::Devices(endpoint.to_owned()))
             }
             other => Err(Error::UnsupportedPlugin(other.to_owned())),
         }
@@ -194,5 +225,8 @@ fn socket(path: PathBuf) -> Option<Socket> {
 #[derive(Debug)]
 enum Plugin {
     Volumes(String),
-    Devices,
+    /// A DRA driver.
+    Claims,
+    /// A device plugin, with the socket that it serves on.
+    Devices(PathBuf),
 }

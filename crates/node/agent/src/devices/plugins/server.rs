@@ -1,0 +1,187 @@
+//! Serves `kubelet.sock`, at which device plugins register.
+//!
+//! A machine has one such socket, and its devices must not be given out twice. So only one agent of a machine serves device
+//! plugins: the one that holds a lock on their directory. Once a plugin has registered, a link to that agent's record of resources
+//! keeps the others out while it restarts.
+
+use std::convert::Infallible;
+use std::os::unix::fs::{FileTypeExt as _, symlink};
+use std::path::{Component, Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+use std::{fs, io};
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::net::{UnixListener, UnixStream};
+use tonic::server::Grpc;
+use tonic::{Request, Response, Status};
+use tonic_prost::ProstCodec;
+
+use super::messages::RegisterRequest;
+use super::{DevicePlugins, Error, authority, record};
+use crate::csi::messages::Empty;
+use crate::files::{self, with_path};
+
+pub(super) const SOCKET: &str = "kubelet.sock";
+const OWNER_LINK: &str = "kontiki-owner";
+/// Interval at which the agent checks that its socket still exists, or tries again to get it.
+const PERIOD: Duration = Duration::from_secs(5);
+/// Further plugins wait until a connection has ended.
+const MAX_CONNECTIONS: usize = 64;
+/// A connection is closed after this time. A plugin only needs it for one call, but may leave it open.
+const CONNECTION_LIFETIME: Duration = Duration::from_secs(60);
+const BUFFER_BYTES: usize = 4096;
+
+impl DevicePlugins {
+    /// Accepts registrations until the agent stops.
+    pub async fn serve(self: &Arc<Self>) {
+        let mut has_warned = false;
+        loop {
+            match self.listen().await {
+                Ok((listener, _lock)) => {
+                    self.is_serving.store(true, Ordering::Relaxed);
+                    self.accept(&listener).await;
+                    self.is_serving.store(false, Ordering::Relaxed);
+                }
+                Err(error) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        tracing::warn!(%error, "device plugins cannot register with this node");
+                    }
+                    tokio::time::sleep(PERIOD).await;
+                }
+            }
+        }
+    }
+
+    /// Returns the listener, and the directory with its lock.
+    pub(super) async fn listen(&self) -> Result<(UnixListener, fs::File), Error> {
+        let lock = self.lock_dir()?;
+        let (socket, link) = (self.dir.join(SOCKET), self.dir.join(OWNER_LINK));
+        if UnixStream::connect(&socket).await.is_ok() {
+            return Err(Error::Taken("a kubelet".to_owned()));
+        }
+        let _ = fs::remove_file(&link);
+        symlink(self.own_record(), &link).map_err(with_path(&link))?;
+        // Plugins register again when their socket disappears, or when a new `kubelet.sock` appears.
+        remove_sockets(&self.dir);
+        let listener = UnixListener::bind(&socket).map_err(with_path(&socket))?;
+        Ok((listener, lock))
+    }
+
+    /// Locks the directory, unless it belongs to another agent.
+    fn lock_dir(&self) -> Result<fs::File, Error> {
+        let lock = fs::File::open(&self.dir).map_err(with_path(&self.dir))?;
+        let is_locked = lock.try_lock().is_ok();
+        let owner = fs::read_link(self.dir.join(OWNER_LINK)).ok();
+        match owner.filter(|owner| *owner != self.own_record()) {
+            Some(owner) if !is_locked || owner.exists() => {
+                let data_dir = owner.parent().unwrap_or(&owner).display();
+                Err(Error::Taken(format!(
+                    "the agent with the data directory {data_dir}"
+                )))
+            }
+            None if !is_locked => Err(Error::Taken("another agent".to_owned())),
+            _ => Ok(lock),
+        }
+    }
+
+    fn own_record(&self) -> PathBuf {
+        let path = record::resources_path(&self.node);
+        std::path::absolute(&path).unwrap_or(path)
+    }
+
+    /// Removes the sockets and gives up the directory, if this agent had it, after its containers are removed.
+    pub fn clean_up(&self) {
+        let link = self.dir.join(OWNER_LINK);
+        if fs::read_link(&link).is_ok_and(|owner| owner == self.own_record()) {
+            remove_sockets(&self.dir);
+            let _ = fs::remove_file(link);
+        }
+    }
+
+    /// Serves connections until somebody removes the socket.
+    async fn accept(self: &Arc<Self>, listener: &UnixListener) {
+        let mut connections = FuturesUnordered::new();
+        let mut checks = tokio::time::interval(PERIOD);
+        loop {
+            tokio::select! {
+                accepted = listener.accept(), if connections.len() < MAX_CONNECTIONS => match accepted {
+                    Ok((stream, _)) => {
+                        connections.push(tokio::time::timeout(CONNECTION_LIFETIME, self.serve_connection(stream)));
+                    }
+                    Err(error) => {
+                        tracing::warn!(%error, "failed to accept a connection of a device plugin");
+                        tokio::time::sleep(PERIOD).await;
+                    }
+                },
+                Some(_) = connections.next() => {}
+                _ = checks.tick() => if !self.dir.join(SOCKET).exists() {
+                    return;
+                },
+            }
+        }
+    }
+
+    async fn serve_connection(self: &Arc<Self>, stream: UnixStream) {
+        let (from_plugin, to_plugin) = stream.into_split();
+        let (replaced, to_server) = tokio::io::duplex(BUFFER_BYTES);
+        let plugins = Arc::clone(self);
+        let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
+            let plugins = Arc::clone(&plugins);
+            let register = tower::service_fn(move |request| Arc::clone(&plugins).handle(request));
+            async move {
+                let mut grpc = Grpc::new(ProstCodec::<Empty, RegisterRequest>::default());
+                Ok::<_, Infallible>(grpc.unary(register, request).await)
+            }
+        });
+        let io = TokioIo::new(tokio::io::join(replaced, to_plugin));
+        let served = http2::Builder::new(TokioExecutor::new()).serve_connection(io, service);
+        let ended: io::Result<()> = tokio::select! {
+            served = served => served.map_err(io::Error::other),
+            copied = authority::replace_headers(from_plugin, to_server) => copied,
+        };
+        tracing::debug!(?ended, "a device plugin has closed its connection");
+    }
+
+    async fn handle(
+        self: Arc<Self>,
+        request: Request<RegisterRequest>,
+    ) -> Result<Response<Empty>, Status> {
+        let RegisterRequest {
+            version,
+            endpoint,
+            resource_name,
+        } = request.into_inner();
+        let mut parts = Path::new(&endpoint).components();
+        let is_below = parts.all(|part| matches!(part, Component::Normal(_) | Component::CurDir));
+        let registered = if is_below && !["", SOCKET].contains(&endpoint.as_str()) {
+            self.register(&resource_name, &[version], &self.dir.join(endpoint))
+                .await
+        } else {
+            Err(Error::InvalidEndpoint(endpoint))
+        };
+        registered
+            .map(|()| Response::new(Empty {}))
+            .map_err(|error| {
+                tracing::warn!(%error, resource = resource_name, "rejected a device plugin");
+                Status::invalid_argument(error.to_string())
+            })
+    }
+}
+
+fn remove_sockets(dir: &Path) {
+    let is_socket = |path: &PathBuf| {
+        path.symlink_metadata()
+            .is_ok_and(|it| it.file_type().is_socket())
+    };
+    for socket in files::list(dir).filter(is_socket) {
+        if let Err(error) = fs::remove_file(&socket) {
+            tracing::warn!(%error, socket = %socket.display(), "failed to remove a socket");
+        }
+    }
+}
