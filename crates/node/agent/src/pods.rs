@@ -378,6 +378,7 @@ pub async fn remove_everything(deps: &WorkerDeps) -> Result<(), RuntimeError> {
             .map_err(|error| RuntimeError::Refused(error.to_string()))?;
         let removed = dirs::remove(&dir);
         removed.map_err(|error| RuntimeError::Refused(error.to_string()))?;
+        worker::provision::remove_all(deps).await?;
     }
     Ok(())
 }

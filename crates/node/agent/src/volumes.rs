@@ -74,7 +74,7 @@ impl VolumeManager {
         // A volume that is already on disk stays there, because containers have mounted it.
         let is_secret = volume.secret.is_some() || volume.projected.is_some();
         if is_secret && !atomic_writer::has_written(&root) {
-            empty_dir::in_memory(&self.node, &root)?;
+            empty_dir::in_memory(&self.node, pod, &root)?;
         }
         Ok(atomic_writer::write(&root, &files, group)?)
     }

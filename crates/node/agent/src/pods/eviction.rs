@@ -17,7 +17,7 @@ use crate::events::EventRecorder;
 use crate::http_api::StatsSampler;
 use crate::images::{ImageManager, gc};
 use crate::node::NodeInfo;
-use crate::node_pressure::{NodePressure, ResourceLevel, check, memory, quantity, storage};
+use crate::node_pressure::{NodePressure, ResourceLevel, check, quantity, storage};
 use crate::pod::{PodExt as _, is_critical};
 use crate::pods::PodManager;
 use crate::pods::worker::mailbox::{EVICTED, Eviction};
@@ -54,7 +54,7 @@ impl EvictionManager {
             if pods.is_evicting() || self.evict_for_limits(&pods).await {
                 continue;
             }
-            let memory = memory(self.node.thresholds);
+            let memory = self.pressure.memory(self.node.thresholds);
             let storage = storage(&self.node, &self.pressure);
             if memory.is_low() {
                 self.evict_for_memory(&pods, memory).await;

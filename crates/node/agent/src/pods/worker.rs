@@ -13,6 +13,7 @@ mod execute;
 pub mod mailbox;
 pub mod plan;
 pub mod pod_containers;
+pub mod provision;
 mod reclaim;
 mod resize;
 mod sandbox;
@@ -39,9 +40,11 @@ use self::plan::{KillRequest, Waiting, WorkerState};
 use self::pod_containers::{ContainerExt as _, PodContainers};
 use self::termination::Termination;
 use crate::cache::ObjectCache;
+use crate::cgroups::Cgroups;
 use crate::containers::downward_api::PodAddresses;
 use crate::containers::log_links::LogLinks;
 use crate::devices::DraDrivers;
+use crate::devices::plugins::DevicePlugins;
 use crate::events::EventRecorder;
 use crate::images::ImageManager;
 use crate::network::NetworkManager;
@@ -70,6 +73,8 @@ pub struct WorkerDeps {
     pub images: Arc<ImageManager>,
     pub volumes: Arc<VolumeManager>,
     pub devices: Arc<DraDrivers>,
+    pub device_plugins: Arc<DevicePlugins>,
+    pub cgroups: Arc<Cgroups>,
     pub log_links: LogLinks,
 }
 
@@ -198,6 +203,9 @@ impl Worker {
         }
         self.check_deadline();
         self.retry_resize();
+        if let Some(wait) = self.provision().await {
+            return Ok(Some(wait));
+        }
         self.refresh_volumes().await;
         let plan = plan::plan(&self.pod, &self.containers, &self.state, self.now_ms());
         let has_steps = !plan.steps.is_empty();
@@ -340,6 +348,7 @@ impl Worker {
             }
         }
         self.deps.log_links.add(&found);
+        self.deps.cgroups.observe(&self.pod, &found);
         self.containers.0.push(found);
         Ok(())
     }

@@ -57,6 +57,7 @@ impl Worker {
 
     /// Creates a container. If the agent created it before a restart and never started it, that one is reused.
     pub(super) async fn create(&self, spec: &ContainerSpec) -> Result<String, RuntimeError> {
+        let spec = &self.provision_container(spec).await?;
         match self.deps.runtime.create(spec).await {
             Err(RuntimeError::Conflict(_)) => {
                 let found = self.deps.runtime.inspect(&spec.name).await?;

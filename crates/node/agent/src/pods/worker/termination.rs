@@ -193,6 +193,7 @@ impl Worker {
         {
             tracing::warn!(%error, "failed to close the host ports of a terminated pod");
         }
+        self.deps.cgroups.release(&uid);
         self.deps.images.pulls.forget(&uid);
         self.deps.volumes.tokens.forget(&uid);
         if self.deps.node.writes_files {
