@@ -11,6 +11,7 @@ use super::downward_api::PodAddresses;
 use super::env::{build, expand};
 use super::{Error, container_resources, etc_files, mounts, recursive_read_only, security};
 use crate::devices;
+use crate::devices::plugins::ContainerDevices;
 use crate::events::EventRecorder;
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
@@ -102,6 +103,8 @@ pub fn container(
     can_recurse: bool,
 ) -> Result<ContainerSpec, Error> {
     let env = build(&volumes.node, &volumes.cache, pod, container, addresses)?;
+    let plugin_devices = ContainerDevices::read(&volumes.node, pod, &container.name);
+    let env = plugin_devices.with_env(env);
     let lookup = |name: &str| env.get(name).cloned();
     let expanded = |words: &Option<Vec<String>>| {
         let words = words.as_ref().filter(|words| !words.is_empty())?;
@@ -152,6 +155,7 @@ pub fn container(
         mounts::add_files(&mut spec, &volumes.node, pod, container, attempt)?;
         spec.devices = mounts::block_devices(volumes, pod, container)?;
     }
+    plugin_devices.apply(&mut spec);
     Ok(spec)
 }
 
