@@ -5,10 +5,12 @@
 mod agent_kills;
 mod api_from_pods;
 mod busybox;
+mod cgroups;
 mod cni;
 mod containers;
 mod cron;
 mod csi;
+mod device_plugin;
 mod dns;
 mod dual_stack;
 mod engine;

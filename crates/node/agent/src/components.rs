@@ -13,10 +13,12 @@ use kontiki_runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::cache::ObjectCache;
+use crate::cgroups::Cgroups;
 use crate::config::{AgentConfig, Capacity, NetworkConfig, Threshold};
 use crate::containers::log_links::{self, LogLinks};
 use crate::csi::{self, CsiDrivers, PluginWatcher};
 use crate::devices::DraDrivers;
+use crate::devices::plugins::DevicePlugins;
 use crate::error::Error;
 use crate::events::EventRecorder;
 use crate::http_api::{HttpApi, StatsSampler};
@@ -56,6 +58,7 @@ pub struct Components {
     pub api_client: Arc<ApiClient>,
     pub csi: Arc<CsiDrivers>,
     pub devices: Arc<DraDrivers>,
+    pub device_plugins: Arc<DevicePlugins>,
     pub tokens: Arc<TokenManager>,
     pub network: Arc<NetworkManager>,
     pub images: Arc<ImageManager>,
@@ -107,6 +110,7 @@ impl Components {
         let pressure = Arc::new(NodePressure::default());
         let sampler = Arc::new(StatsSampler::default());
         let ingress = Arc::new(Ingress::default());
+        let device_plugins = Arc::new(DevicePlugins::new(&node, &kubelet_dir));
         let csi = Arc::new(CsiDrivers::below(kubelet_dir));
         let is_shutting_down = watch::Sender::new(false);
         let events = Arc::new(EventRecorder::new(
@@ -114,6 +118,7 @@ impl Components {
             Arc::clone(&node.clock),
             Arc::clone(&outbox),
         ));
+        let cgroups = Arc::new(Cgroups::new(&node, &runtime, &events, &pressure));
         let admitter = Arc::new(PodAdmitter::new(
             Arc::clone(&node),
             Arc::clone(&cache),
@@ -134,10 +139,10 @@ impl Components {
             Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes });
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
-            StatusReporter: node, runtime, outbox, pressure, csi, ingress, network, is_shutting_down
+            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, ingress, network, is_shutting_down
         });
         let workers = Arc::new(wire! {
-            WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, devices;
+            WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, devices, device_plugins, cgroups;
             log_links: LogLinks::below(log_dir)
         });
         Self {
@@ -149,6 +154,7 @@ impl Components {
             api_client,
             csi,
             devices,
+            device_plugins,
             tokens,
             network,
             images,
@@ -167,7 +173,7 @@ impl Components {
     }
 
     pub fn plugin_watcher(&self) -> PluginWatcher {
-        wire! { PluginWatcher: self => node, cache, csi, devices, api_client }
+        wire! { PluginWatcher: self => node, cache, csi, devices, device_plugins, api_client }
     }
 
     pub fn session_deps(&self) -> SessionDeps {

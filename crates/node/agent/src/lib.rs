@@ -9,6 +9,7 @@
 //! `components` builds the parts and connects them. The store, consensus and scheduling are not in this crate.
 
 mod cache;
+mod cgroups;
 mod components;
 mod config;
 mod containers;
@@ -21,6 +22,7 @@ pub mod hollow;
 mod http_api;
 mod images;
 mod ingress;
+mod kubelet_dir;
 mod machine;
 mod network;
 mod node;
@@ -102,6 +104,7 @@ impl Agent {
             )),
             AbortOnDrop(spawn(TaskKind::Agent, agent.plugin_watcher().run())),
             AbortOnDrop(spawn(TaskKind::Agent, static_pods)),
+            AbortOnDrop(spawn(TaskKind::Agent, agent.workers.cgroups.clone().run())),
         ];
         let ingress = Arc::clone(&agent.ingress).run(
             Arc::clone(&agent.cache),

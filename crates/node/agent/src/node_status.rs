@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::config::{AgentConfig, Capacity};
 use crate::csi::CsiDrivers;
+use crate::devices::plugins::{DeviceCounts, DevicePlugins};
 use crate::ingress::{Ingress, IngressCondition};
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
@@ -42,6 +43,7 @@ pub struct StatusReporter {
     pub outbox: Arc<Outbox>,
     pub pressure: Arc<NodePressure>,
     pub csi: Arc<CsiDrivers>,
+    pub device_plugins: Arc<DevicePlugins>,
     pub ingress: Arc<Ingress>,
     pub network: Arc<NetworkManager>,
     pub is_shutting_down: watch::Sender<bool>,
@@ -72,6 +74,7 @@ impl StatusReporter {
             disk_pressure,
             info,
             images,
+            devices: self.device_plugins.counts(),
             volumes_in_use: if self.node.writes_files {
                 self.csi.in_use(&self.node)
             } else {
@@ -100,6 +103,7 @@ impl StatusReporter {
                 () = tokio::time::sleep(PERIOD) => {}
                 () = self.ingress.reported.notified() => {}
                 () = self.csi.changed.notified() => {}
+                () = self.device_plugins.changed.notified() => {}
                 Ok(()) = shutdown.changed() => {}
                 Ok(()) = network.changed() => {}
             }
@@ -152,7 +156,7 @@ impl StatusReporter {
         addresses.push(json!({ "type": "Hostname", "address": self.node.name }));
         let or_default =
             |text: &str, other: &str| if text.is_empty() { other } else { text }.to_owned();
-        json!({
+        health.devices.added_to(json!({
             "capacity": resources(&self.node.capacity),
             "allocatable": resources(&self.node.allocatable),
             "addresses": addresses,
@@ -173,7 +177,7 @@ impl StatusReporter {
             "images": health.images.iter().map(image).collect::<Vec<_>>(),
             "runtimeHandlers": runtime_handlers(&health.info),
             "volumesInUse": health.volumes_in_use,
-        })
+        }))
     }
 }
 
@@ -188,6 +192,7 @@ pub struct Health {
     /// Local images, the largest first.
     pub images: Vec<Image>,
     pub volumes_in_use: BTreeSet<String>,
+    pub devices: DeviceCounts,
     /// `None` if the ingress proxy is disabled.
     pub ingress: Option<IngressCondition>,
     /// The node's IPv6 address, once the cluster is known to be dual-stack.
