@@ -18,6 +18,7 @@ use tokio::time::timeout;
 
 use crate::config::{AgentConfig, Capacity};
 use crate::csi::CsiDrivers;
+use crate::devices::plugins::{DeviceCounts, DevicePlugins};
 use crate::ingress::{Ingress, IngressCondition};
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
@@ -44,6 +45,7 @@ pub struct StatusReporter {
     pub outbox: Arc<Outbox>,
     pub pressure: Arc<NodePressure>,
     pub csi: Arc<CsiDrivers>,
+    pub device_plugins: Arc<DevicePlugins>,
     pub ingress: Arc<Ingress>,
     pub network: Arc<NetworkManager>,
     pub is_shutting_down: watch::Sender<bool>,
@@ -75,6 +77,7 @@ impl StatusReporter {
             disk_pressure,
             info,
             images,
+            devices: self.device_plugins.counts(),
             volumes_in_use: if self.node.writes_files {
                 self.csi.in_use(&self.node)
             } else {
@@ -107,6 +110,7 @@ impl StatusReporter {
                 () = tokio::time::sleep(PERIOD) => {}
                 () = self.ingress.reported.notified() => {}
                 () = self.csi.changed.notified() => {}
+                () = self.device_plugins.changed.notified() => {}
                 Ok(()) = shutdown.changed() => {}
                 Ok(()) = network.changed() => {}
                 Ok(()) = addresses.changed() => {}
@@ -160,7 +164,7 @@ impl StatusReporter {
         addresses.push(json!({ "type": "Hostname", "address": self.node.name }));
         let or_default =
             |text: &str, other: &str| if text.is_empty() { other } else { text }.to_owned();
-        json!({
+        health.devices.added_to(json!({
             "capacity": resources(&self.node.capacity),
             "allocatable": resources(&self.node.allocatable),
             "addresses": addresses,
@@ -181,7 +185,7 @@ impl StatusReporter {
             "images": health.images.iter().map(image).collect::<Vec<_>>(),
             "runtimeHandlers": runtime_handlers(&health.info),
             "volumesInUse": health.volumes_in_use,
-        })
+        }))
     }
 }
 
@@ -196,6 +200,7 @@ pub struct Health {
     /// Local images, the largest first.
     pub images: Vec<Image>,
     pub volumes_in_use: BTreeSet<String>,
+    pub devices: DeviceCounts,
     /// `None` if the ingress proxy is disabled.
     pub ingress: Option<IngressCondition>,
     pub ip: Ipv4Addr,

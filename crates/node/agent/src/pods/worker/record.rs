@@ -102,6 +102,7 @@ impl Worker {
         };
         self.record.existing.insert(found.id.clone());
         self.deps.log_links.add(&found);
+        self.deps.cgroups.observe(&self.pod, &found);
         if !found.state.is_running() {
             self.forget(id);
         }
