@@ -1,5 +1,7 @@
 //! Private images: a registry with authentication, and pods with and without pull secrets.
 
+mod machine;
+
 use std::fs::File;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};

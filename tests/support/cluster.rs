@@ -117,7 +117,8 @@ impl LocalCluster {
         let mut command = tokio::process::Command::new(&self.binary);
         command
             .args([subcommand, "--config"])
-            .arg(self.layout.config(name));
+            .arg(self.layout.config(name))
+            .envs(self.environment.iter().cloned());
         let process = command.env(DETACHED, "1").stderr(log).spawn().unwrap();
         let pid_file = self.layout.run().join(format!("{name}.pid"));
         std::fs::write(pid_file, process.id().unwrap().to_string()).unwrap();

@@ -1,17 +1,22 @@
-//! Provides the images of containers: pull policy, credentials, back-off, and a single pull per image at a time.
+//! Provides the images of containers: pull policy, credentials, back-off, and a single download per missing image.
 
 pub mod credentials;
 pub mod gc;
 pub mod pulled;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use kontiki_apimachinery::pod::image::Reference;
-use kontiki_runtime::{Error as RuntimeError, Image, Runtime};
+use kontiki_runtime::{Credentials, Error as RuntimeError, Image, Runtime};
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
+use self::credentials::machine::MachineCredentials;
 use self::credentials::{PullSecret, RegistryAuth};
 use crate::cache::ObjectCache;
 use crate::events::EventRecorder;
@@ -69,7 +74,7 @@ impl ImageManager {
             self.pulled.used(&self.node, reference, image);
         }
         let may_use = |image: &Image| {
-            let (auths, _) = credentials::for_image(&self.node, &self.cache, pod, &request.parts);
+            let (auths, _) = credentials::from_pull_secrets(&self.cache, pod, &request.parts);
             self.pulled.may_use(&self.node, reference, image, &auths)
         };
         match (policy.unwrap_or("IfNotPresent"), local) {
@@ -97,55 +102,8 @@ impl ImageManager {
                     retry_ms,
                 })
             }
-            (_, local) => {
-                let preloaded =
-                    local.filter(|image| self.pulled.is_preloaded(&self.node, reference, image));
-                request.pull_or_use(preloaded).await
-            }
+            (_, local) => request.pull_or_use(local).await,
         }
-    }
-
-    /// Pulls an image, one pull per image at a time. With `accepts_cached`, a pod that had to wait uses the result of the
-    /// previous pull if its own credentials allow that. Also returns the duration of the pull in milliseconds.
-    async fn pull_serialized(
-        &self,
-        reference: &str,
-        auths: &[RegistryAuth],
-        accepts_cached: bool,
-    ) -> Result<(Image, u64), RuntimeError> {
-        let lock = self.pulls.pull_lock(reference);
-        let _guard = lock.lock().await;
-        if accepts_cached
-            && let Some(image) = self.runtime.image(reference).await?
-            && self.pulled.may_use(&self.node, reference, &image, auths)
-        {
-            return Ok((image, 0));
-        }
-        let started_ms = self.node.now_ms();
-        let (image, by) = self.pull_with_any(reference, auths).await?;
-        self.pulled.pulled(&self.node, reference, &image, by);
-        Ok((image, self.node.now_ms().saturating_sub(started_ms)))
-    }
-
-    /// Tries each of the credentials in turn, or pulls anonymously if there are none. Also returns the secret that worked.
-    async fn pull_with_any<'a>(
-        &self,
-        reference: &str,
-        auths: &'a [RegistryAuth],
-    ) -> Result<(Image, Option<&'a PullSecret>), RuntimeError> {
-        let Some((last, others)) = auths.split_last() else {
-            return Ok((self.runtime.pull(reference, None).await?, None));
-        };
-        let pull = |by: &'a RegistryAuth| async move {
-            let image = self.runtime.pull(reference, Some(&by.credentials)).await?;
-            Ok::<_, RuntimeError>((image, by.secret.as_ref()))
-        };
-        for auth in others {
-            if let Ok(pulled) = pull(auth).await {
-                return Ok(pulled);
-            }
-        }
-        pull(last).await
     }
 }
 
@@ -161,7 +119,33 @@ pub struct ImageError {
 #[derive(Default)]
 pub struct PullTracker {
     failed: Mutex<BTreeMap<(String, String), Failure>>,
-    running: Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<()>>>>,
+    running: Mutex<BTreeMap<String, PullLock>>,
+    machine_credentials: MachineCredentials,
+}
+
+/// The lock that is held while a missing image is pulled. It hands the error of a stalled pull to the pods that wait for it,
+/// which would otherwise each wait for a timeout of their own, one after the other.
+type PullLock = Arc<tokio::sync::Mutex<Option<PullError>>>;
+
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{cause}{notes}")]
+struct PullError {
+    cause: RuntimeError,
+    /// The failures of the machine's sources of credentials, each after a semicolon.
+    notes: String,
+}
+
+impl PullError {
+    fn is_stall(&self) -> bool {
+        matches!(self.cause, RuntimeError::Stalled(_))
+    }
+}
+
+impl From<RuntimeError> for PullError {
+    fn from(cause: RuntimeError) -> Self {
+        let notes = String::new();
+        Self { cause, notes }
+    }
 }
 
 #[derive(Clone)]
@@ -210,8 +194,8 @@ impl PullTracker {
         self.failed.lock().remove(&key);
     }
 
-    /// The lock that is held while an image is pulled. Unused locks are removed.
-    fn pull_lock(&self, reference: &str) -> Arc<tokio::sync::Mutex<()>> {
+    /// The lock of an image. Unused locks are removed.
+    fn pull_lock(&self, reference: &str) -> PullLock {
         let mut running = self.running.lock();
         running.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(running.entry(reference.to_owned()).or_default())
@@ -237,19 +221,26 @@ impl ImageRequest<'_> {
         events.warning(self.pod, container, reason, message);
     }
 
-    /// Pulls the image. If that fails, falls back to a `preloaded` image: one that was built or loaded locally may not be in any
+    /// Pulls the image. If that fails, falls back to a preloaded image: one that was built or loaded locally may not be in any
     /// registry, and an image without a tag has the pull policy `Always` by default.
-    async fn pull_or_use(&self, preloaded: Option<Image>) -> Result<Image, ImageError> {
+    async fn pull_or_use(&self, local: Option<Image>) -> Result<Image, ImageError> {
         let (images, pod, reference) = (self.images, self.pod, self.reference);
+        let is_here = local.is_some();
+        let preloaded = local.filter(|it| images.pulled.is_preloaded(&images.node, reference, it));
         let now_ms = images.node.now_ms();
         if let Some(failure) = images.pulls.back_off(pod.uid(), reference, now_ms) {
             let preloaded = self.use_preloaded(preloaded, &failure.reason);
             return preloaded.ok_or_else(|| self.backing_off(&failure));
         }
-        match self.pull().await {
+        match self.pull(is_here).await {
             Ok(image) => Ok(image),
             Err(error) => {
                 let reason = format!("failed to pull image \"{reference}\": {error}");
+                if preloaded.is_some() && error.is_stall() {
+                    // The pod's next containers and restarts should not wait for the registry again.
+                    let now_ms = images.node.now_ms();
+                    images.pulls.failed(pod.uid(), reference, now_ms, &reason);
+                }
                 self.use_preloaded(preloaded, &reason)
                     .ok_or_else(|| self.failed(&error, reason))
             }
@@ -265,11 +256,10 @@ impl ImageRequest<'_> {
         Some(preloaded)
     }
 
-    async fn pull(&self) -> Result<Image, RuntimeError> {
+    async fn pull(&self, is_here: bool) -> Result<Image, PullError> {
         let (images, reference) = (self.images, self.reference);
         self.normal("Pulling", &format!("Pulling image \"{reference}\""));
-        let (auths, missing) =
-            credentials::for_image(&images.node, &images.cache, self.pod, &self.parts);
+        let (auths, missing) = credentials::from_pull_secrets(&images.cache, self.pod, &self.parts);
         if !missing.is_empty() {
             let message = format!(
                 "Unable to retrieve some image pull secrets ({}); attempting to pull the image may not succeed.",
@@ -278,25 +268,112 @@ impl ImageRequest<'_> {
             let reason = "FailedToRetrieveImagePullSecret";
             images.events.warning(self.pod, None, reason, &message);
         }
-        let requested_ms = images.node.now_ms();
-        let accepts_cached = self.container.image_pull_policy.as_deref() != Some("Always");
-        let (image, took_ms) = images
-            .pull_serialized(reference, &auths, accepts_cached)
-            .await?;
+        let requested = Instant::now();
+        // A pod whose image is here only needs the registry's word, so it does not queue behind another pod's download.
+        let (image, took) = if is_here {
+            self.pull_now(&auths).await?
+        } else {
+            self.pull_in_turn(&auths).await?
+        };
         images.pulls.succeeded(self.pod.uid(), reference);
-        let total_ms = images.node.now_ms().saturating_sub(requested_ms);
         let message = format!(
             "Successfully pulled image \"{reference}\" in {} ({} including waiting). Image size: {} bytes.",
-            duration(took_ms),
-            duration(total_ms),
+            duration(took),
+            duration(requested.elapsed()),
             image.size_bytes
         );
         self.normal("Pulled", &message);
         Ok(image)
     }
 
+    /// Pulls a missing image, one pod at a time. Unless its policy is `Always`, a pod that had to wait uses the result of the
+    /// previous pull if its own credentials allow that. Also returns the duration of the pull.
+    async fn pull_in_turn(&self, auths: &[RegistryAuth]) -> Result<(Image, Duration), PullError> {
+        let (images, reference) = (self.images, self.reference);
+        let lock = images.pulls.pull_lock(reference);
+        let mut stall = lock.lock().await;
+        if let Some(error) = &*stall {
+            return Err(error.clone());
+        }
+        if let Some(image) = images.runtime.image(reference).await? {
+            drop(stall);
+            let is_usable = self.container.image_pull_policy.as_deref() != Some("Always")
+                && (images.pulled).may_use(&images.node, reference, &image, auths);
+            if is_usable {
+                return Ok((image, Duration::ZERO));
+            }
+            return self.pull_now(auths).await;
+        }
+        let pulled = self.pull_now(auths).await;
+        if let Err(error) = &pulled
+            && error.is_stall()
+        {
+            *stall = Some(error.clone());
+            // Pods that come later get a new lock, and try again.
+            images.pulls.running.lock().remove(reference);
+        }
+        pulled
+    }
+
+    async fn pull_now(&self, auths: &[RegistryAuth]) -> Result<(Image, Duration), PullError> {
+        let (images, started) = (self.images, Instant::now());
+        let (image, by) = self.pull_with_any(auths).await?;
+        (images.pulled).pulled(&images.node, self.reference, &image, by);
+        Ok((image, started.elapsed()))
+    }
+
+    /// Tries the pod's credentials in turn and then the machine's, or pulls anonymously if there are none. Also returns the
+    /// secret that worked. The machine's come last, because getting them may take a program and a call to a cloud.
+    async fn pull_with_any<'s>(
+        &self,
+        auths: &'s [RegistryAuth],
+    ) -> Result<(Image, Option<&'s PullSecret>), PullError> {
+        let (images, reference) = (self.images, self.reference);
+        let mut refusal = None;
+        for auth in auths {
+            match images
+                .runtime
+                .pull(reference, Some(&auth.credentials))
+                .await
+            {
+                Ok(image) => return Ok((image, Some(&auth.secret))),
+                Err(error @ RuntimeError::Stalled(_)) => return Err(error.into()),
+                Err(error) => refusal = Some(error),
+            }
+        }
+        let (of_machine, notes) = self.machine_credentials().await;
+        for credentials in &of_machine {
+            match images.runtime.pull(reference, Some(credentials)).await {
+                Ok(image) => return Ok((image, None)),
+                Err(error @ RuntimeError::Stalled(_)) => return Err(error.into()),
+                Err(error) => refusal = Some(error),
+            }
+        }
+        let pulled = match refusal {
+            Some(error) => Err(error),
+            None => images.runtime.pull(reference, None).await,
+        };
+        let image = pulled.map_err(|cause| PullError { cause, notes })?;
+        Ok((image, None))
+    }
+
+    /// The machine's credentials for the image, and `PullError::notes`.
+    async fn machine_credentials(&self) -> (Vec<Credentials>, String) {
+        let (images, repository) = (self.images, self.parts.repository());
+        let machine = &images.pulls.machine_credentials;
+        let sources = &images.node.credential_sources;
+        let (found, errors) = machine.find(sources, &repository).await;
+        let mut notes = String::new();
+        for error in errors {
+            let message = error.to_string();
+            self.warning("FailedToRetrieveImagePullCredentials", &message);
+            notes.extend(["; ", &message]);
+        }
+        (found, notes)
+    }
+
     /// Reports a failed pull, and delays the next one.
-    fn failed(&self, error: &RuntimeError, cause: String) -> ImageError {
+    fn failed(&self, error: &PullError, cause: String) -> ImageError {
         let (images, reference) = (self.images, self.reference);
         let message = format!("Failed to pull image \"{reference}\": {error}");
         self.warning("Failed", &message);
@@ -324,7 +401,8 @@ impl ImageRequest<'_> {
 }
 
 /// Formats a short duration as Go does.
-fn duration(ms: u64) -> String {
+fn duration(duration: Duration) -> String {
+    let ms = duration.as_millis();
     match ms {
         0..1000 => format!("{ms}ms"),
         _ => format!("{}s", ms as f64 / 1000.0),

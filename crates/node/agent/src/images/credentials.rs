@@ -1,5 +1,10 @@
-//! The credentials for a registry: a pod's pull secrets, then those that `docker login` has stored on this machine (upstream
-//! `pkg/credentialprovider`).
+//! The credentials for a registry: a pod's pull secrets, then those of the machine (upstream `pkg/credentialprovider`).
+
+mod helper;
+pub mod machine;
+pub(super) mod program;
+pub mod provider;
+mod single_flight;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,11 +17,9 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::cache::ObjectCache;
-use crate::files::read_json;
-use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
-#[derive(Debug, Clone, Default, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
 struct Entry {
     username: String,
@@ -26,17 +29,18 @@ struct Entry {
     identitytoken: String,
 }
 
+/// The part of a Docker config that pull secrets share with the machine's file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Config {
     auths: BTreeMap<String, Entry>,
 }
 
+/// Credentials from a pull secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegistryAuth {
     pub credentials: Credentials,
-    /// The pull secret; `None` for credentials of the machine, which all pods may use.
-    pub secret: Option<PullSecret>,
+    pub secret: PullSecret,
 }
 
 /// Identifies a pull secret without revealing its content.
@@ -68,9 +72,9 @@ impl PullSecret {
     }
 }
 
-/// The credentials that may give access to an image, the most specific first; and the names of pull secrets that do not exist.
-pub fn for_image(
-    node: &NodeInfo,
+/// The credentials of a pod's pull secrets that may give access to an image, the most specific first; and the names of pull
+/// secrets that do not exist.
+pub fn from_pull_secrets(
     cache: &ObjectCache,
     pod: &Pod,
     image: &Reference<'_>,
@@ -83,21 +87,12 @@ pub fn for_image(
             Some(secret) => {
                 let all = matching(entries(&secret), &repository).into_iter();
                 found.extend(all.map(|credentials| RegistryAuth {
-                    secret: Some(PullSecret::new(&secret, &credentials)),
+                    secret: PullSecret::new(&secret, &credentials),
                     credentials,
                 }));
             }
             None => missing.push(named.name.clone()),
         }
-    }
-    if node.writes_files {
-        let home = std::env::var_os("HOME").map_or_else(|| PathBuf::from("/root"), PathBuf::from);
-        let config: Config = read_json(&home.join(".docker/config.json")).unwrap_or_default();
-        let all = matching(config.auths, &repository).into_iter();
-        found.extend(all.map(|credentials| RegistryAuth {
-            credentials,
-            secret: None,
-        }));
     }
     (found, missing)
 }
@@ -105,9 +100,9 @@ pub fn for_image(
 fn entries(secret: &Secret) -> BTreeMap<String, Entry> {
     let data = |key: &str| secret.data.as_ref()?.get(key);
     let parsed = if let Some(json) = data(".dockerconfigjson") {
-        serde_json::from_slice::<Config>(&json.0).map(|config| config.auths)
+        serde_json::from_slice::<Config>(without_bom(&json.0)).map(|config| config.auths)
     } else if let Some(json) = data(".dockercfg") {
-        serde_json::from_slice(&json.0)
+        serde_json::from_slice(without_bom(&json.0))
     } else {
         Ok(BTreeMap::new())
     };
@@ -123,9 +118,25 @@ fn entries(secret: &Secret) -> BTreeMap<String, Entry> {
     })
 }
 
+fn without_bom(json: &[u8]) -> &[u8] {
+    json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
+}
+
+/// The home directory of the agent, which runs as root.
+fn home() -> PathBuf {
+    let home = std::env::var_os("HOME").filter(|home| !home.is_empty());
+    home.map_or_else(|| PathBuf::from("/root"), PathBuf::from)
+}
+
+fn registry_of(repository: &str) -> &str {
+    repository.split('/').next().unwrap_or(repository)
+}
+
 fn matching(entries: BTreeMap<String, Entry>, repository: &str) -> Vec<Credentials> {
     let mut found: Vec<(String, Credentials)> = entries
         .into_iter()
+        // `docker login` leaves an empty entry for each registry whose credentials a helper has.
+        .filter(|(_, entry)| *entry != Entry::default())
         .filter_map(|(key, entry)| {
             let prefix = prefix(&key);
             covers(&prefix, repository).then(|| (prefix, credentials(&key, entry)))

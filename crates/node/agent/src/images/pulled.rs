@@ -80,7 +80,7 @@ impl Access {
 
     /// The first of a pod's secrets that matches a recorded one, either by identity or by content.
     fn key<'a>(&self, auths: &'a [RegistryAuth]) -> Option<&'a PullSecret> {
-        let mut own = auths.iter().filter_map(|it| it.secret.as_ref());
+        let mut own = auths.iter().map(|it| &it.secret);
         own.find(|own| {
             let mut existing = self.secrets.iter();
             existing.any(|existing| existing.hash == own.hash || existing.is_same(own))

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Fake;
+use crate::docker::DEFAULT_PROGRESS_TIMEOUT;
 use crate::types::{Credentials, Image};
 use crate::{Error, Result};
 
@@ -10,6 +11,8 @@ use crate::{Error, Result};
 pub(super) struct Images {
     /// References that neither the engine nor the registry has.
     absent: BTreeSet<String>,
+    /// References whose pulls are given up for lack of progress.
+    stalling: BTreeSet<String>,
     pulled: BTreeSet<String>,
     removed: BTreeSet<String>,
     /// How often the images of references were replaced in their registry, and which of these versions was pulled last.
@@ -33,6 +36,9 @@ impl Images {
     ) -> Result<Image> {
         if self.absent.contains(reference) {
             return Err(not_found(reference));
+        }
+        if self.stalling.contains(reference) {
+            return Err(Error::Stalled(DEFAULT_PROGRESS_TIMEOUT));
         }
         let owner = self.owners.get(reference);
         if owner.is_some_and(|owner| {
@@ -94,6 +100,16 @@ impl Fake {
         let mut state = self.0.state.lock();
         let all = &mut state.images.absent;
         if absent {
+            all.insert(reference.into());
+        } else {
+            all.remove(reference);
+        }
+    }
+
+    /// Makes the pulls of an image stall, or work again.
+    pub fn set_stalling(&self, reference: &str, stalls: bool) {
+        let all = &mut self.0.state.lock().images.stalling;
+        if stalls {
             all.insert(reference.into());
         } else {
             all.remove(reference);

@@ -1,0 +1,29 @@
+//! The settings of an agent for pulling images.
+
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use kontiki_agent::{CredentialProvider, CredentialSources};
+use kontiki_config::AgentConfig;
+use kontiki_runtime::docker::{DEFAULT_PROGRESS_TIMEOUT, Docker};
+
+pub fn engine(config: &AgentConfig) -> Docker {
+    let seconds = config.image_pull_progress_timeout;
+    let timeout = seconds.map(|seconds| Duration::from_secs(seconds.get().into()));
+    let engine = Docker::new(&config.docker_host);
+    engine.with_progress_timeout(timeout.unwrap_or(DEFAULT_PROGRESS_TIMEOUT))
+}
+
+pub fn credential_sources(config: &AgentConfig) -> Result<CredentialSources> {
+    let providers = match (
+        &config.image_credential_provider_config,
+        &config.image_credential_provider_bin_dir,
+    ) {
+        (Some(path), Some(bin_dir)) => CredentialProvider::load(path, bin_dir)?,
+        (None, None) => Vec::new(),
+        _ => bail!(
+            "set both `image-credential-provider-config` and `image-credential-provider-bin-dir`, or neither"
+        ),
+    };
+    Ok(CredentialSources::from_environment(providers))
+}
