@@ -140,6 +140,12 @@ pub struct AgentConfig {
     pub data_dir: PathBuf,
     /// Docker Engine's socket.
     pub docker_host: String,
+    /// Seconds without progress after which an image pull is cancelled; defaults to 60.
+    pub image_pull_progress_timeout: Option<std::num::NonZeroU32>,
+    /// A kubelet's `CredentialProviderConfig`, or a directory of them.
+    pub image_credential_provider_config: Option<PathBuf>,
+    /// Directory of the plugins that it names.
+    pub image_credential_provider_bin_dir: Option<PathBuf>,
     /// The address at which other nodes reach this one; detected by default.
     pub node_address: Option<Ipv4Addr>,
     /// The same for IPv6, in dual-stack clusters.
@@ -226,6 +232,9 @@ impl Default for AgentConfig {
             servers: Vec::new(),
             data_dir: PathBuf::from("/var/lib/kontiki/agent"),
             docker_host: DEFAULT_HOST.into(),
+            image_pull_progress_timeout: None,
+            image_credential_provider_config: None,
+            image_credential_provider_bin_dir: None,
             node_address: None,
             node_ipv6_address: None,
             labels: Vec::new(),

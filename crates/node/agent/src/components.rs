@@ -207,6 +207,7 @@ pub async fn node_info(
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,
         unsafe_sysctls: config.unsafe_sysctls.clone(),
+        credential_sources: config.credential_sources.clone(),
         clock,
         random,
         data_dir: config.data_dir.clone(),

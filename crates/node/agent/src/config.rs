@@ -38,6 +38,7 @@ pub struct AgentConfig {
     pub thresholds: Thresholds,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
+    pub credential_sources: crate::CredentialSources,
     /// Ports of the proxy for Ingresses and Gateways. `None` disables the proxy.
     pub ingress: Option<IngressPorts>,
     pub version: String,

@@ -135,6 +135,7 @@ pub fn config(
         shutdown_grace_s: 0,
         thresholds: Thresholds::default(),
         unsafe_sysctls: Vec::new(),
+        credential_sources: crate::CredentialSources::default(),
         version,
         host: Some(host),
     }

@@ -44,6 +44,8 @@ pub use config::{
     AgentConfig, Capacity, Identity, IngressPorts, NetworkConfig, Threshold, Thresholds, TlsConfig,
 };
 pub use error::Error;
+pub use images::credentials::machine::CredentialSources;
+pub use images::credentials::provider::config::{CredentialProvider, Error as ProviderConfigError};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};

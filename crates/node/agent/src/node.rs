@@ -59,6 +59,7 @@ pub struct NodeInfo {
     /// Hard eviction thresholds for memory and disk.
     pub thresholds: Thresholds,
     pub unsafe_sysctls: Vec<String>,
+    pub credential_sources: crate::CredentialSources,
     pub clock: SharedClock,
     pub random: Arc<dyn Random>,
     pub data_dir: PathBuf,

@@ -34,6 +34,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         allocatable: capacity,
         thresholds: Thresholds::default(),
         unsafe_sysctls: Vec::new(),
+        credential_sources: crate::CredentialSources::default(),
         clock,
         random: Arc::new(SeededRandom::new(1)),
         writes_files: data_dir.is_some(),

@@ -7,7 +7,9 @@
 mod convert;
 mod create;
 mod hijack;
+mod image_mounts;
 mod processes;
+mod pull;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -29,6 +31,7 @@ use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 
 use self::processes::KillOnDrop;
+pub use self::pull::DEFAULT_PROGRESS_TIMEOUT;
 use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
@@ -36,7 +39,7 @@ use crate::types::{
 use crate::{Archive, AttachSpec, Error, ExecSpec, Result, Runtime, Size, Streams};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for the first byte of a pull.
+/// Longest wait for the first byte of the response to a load or a save.
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Streams live as long as their container.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -47,6 +50,7 @@ pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
 pub struct Docker {
     socket: String,
     client: Mutex<Option<bollard::Docker>>,
+    progress_timeout: Duration,
 }
 
 impl Docker {
@@ -55,7 +59,14 @@ impl Docker {
         Self {
             socket: host.trim_start_matches("unix://").to_owned(),
             client: Mutex::new(None),
+            progress_timeout: DEFAULT_PROGRESS_TIMEOUT,
         }
+    }
+
+    /// Sets how long a pull may go without progress before it fails with [`Error::Stalled`].
+    pub fn with_progress_timeout(mut self, timeout: Duration) -> Self {
+        self.progress_timeout = timeout;
+        self
     }
 
     async fn client(&self, timeout: Duration) -> Result<bollard::Docker> {
@@ -135,15 +146,14 @@ impl Docker {
         reference: &str,
         credentials: Option<&Credentials>,
     ) -> Result<Image> {
-        let client = self.client(PULL_TIMEOUT).await?;
+        let client = self.client(STREAM_TIMEOUT).await?;
         let options = CreateImageOptions {
             from_image: Some(with_tag(reference)),
             ..CreateImageOptions::default()
         };
-        // Errors of a pull arrive in the progress stream, so read it to its end.
         let credentials = credentials.map(docker_credentials);
-        let mut progress = std::pin::pin!(client.create_image(Some(options), None, credentials));
-        while progress.try_next().await?.is_some() {}
+        let progress = client.create_image(Some(options), None, credentials);
+        pull::follow(progress.err_into(), self.progress_timeout).await?;
         let pulled = self.image_inner(reference).await?;
         pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
     }
@@ -362,7 +372,11 @@ impl Runtime for Docker {
             // Checked each time, because the engine may have been upgraded.
             let version = client.version().await?;
             if convert::mounts_images(&version.api_version.unwrap_or_default()) {
-                return Ok(None);
+                if !image_mounts::limits_length(&version.version.unwrap_or_default()) {
+                    return Ok(None);
+                }
+                // The agent's own mount works at any path, but only overlay2 reveals its layers.
+                return Ok(convert::layers(client.inspect_image(id).await?).ok());
             }
             convert::layers(client.inspect_image(id).await?).map(Some)
         }
@@ -456,7 +470,7 @@ impl From<bollard::errors::Error> for Error {
                 304 => Self::Conflict("the container is already in that state".into()),
                 404 => Self::NotFound(message),
                 409 => Self::Conflict(message),
-                _ => Self::Refused(message),
+                _ => image_mounts::explain(Self::Refused(message)),
             },
             Bollard::DockerStreamError { error } => Self::Refused(error),
             other => Self::Unreachable(other.to_string()),

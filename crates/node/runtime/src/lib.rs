@@ -35,6 +35,8 @@ pub enum Error {
     /// The engine understood and refused, or failed to carry it out.
     #[error("{0}")]
     Refused(String),
+    #[error("the pull made no progress for {}s and was cancelled", .0.as_secs())]
+    Stalled(std::time::Duration),
 }
 
 pub type Result<T> = std::result::Result<T, Error>;

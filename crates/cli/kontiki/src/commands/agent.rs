@@ -1,6 +1,7 @@
 //! `kontiki agent`: one node, or many simulated ones (`hollow`).
 
 mod hollow;
+mod images;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -18,7 +19,6 @@ use kontiki_config::AgentConfig;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::docker;
 use kontiki_network::linux::cni::Cni;
-use kontiki_runtime::docker::Docker;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
 use kontiki_server::process;
 use tokio::sync::watch;
@@ -90,6 +90,9 @@ pub async fn run(args: Args) -> Result<()> {
         check_root()?;
         // Existing pods may have been connected by CNI plugins, even if the agent no longer uses them for new ones.
         config.cni_config_dir.get_or_insert_default();
+        // Nothing is pulled, so the plugins may be uninstalled already.
+        config.image_credential_provider_config = None;
+        config.image_credential_provider_bin_dir = None;
         return clean_up(&node(&config)?, purge)
             .await
             .context("failed to clean up this node");
@@ -186,7 +189,8 @@ fn node(config: &AgentConfig) -> Result<Node> {
         node_name: config.node_name.clone(),
         replicas: process::replica_picker(&config.servers, &config.data_dir),
         tls: renewal::node_tls(credentials).into(),
-        runtime: Arc::new(Docker::new(&config.docker_host)),
+        runtime: Arc::new(images::engine(config)),
+        credential_sources: images::credential_sources(config)?,
         network: NetworkConfig::Linux {
             mtu: MTU,
             plugins: plugins(config),

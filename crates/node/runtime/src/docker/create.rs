@@ -5,13 +5,12 @@ use std::collections::HashMap;
 use bollard::models::{
     ContainerCreateBody, ContainerUpdateBody, DeviceMapping, DeviceRequest, HealthConfig,
     HostConfig, HostConfigCgroupnsModeEnum, HostConfigLogConfig, Mount as DockerMount,
-    MountBindOptions, MountBindOptionsPropagationEnum, MountImageOptions, MountType,
+    MountBindOptions, MountBindOptionsPropagationEnum, MountType,
 };
 use kontiki_base::limits::CONTAINER_LOG_BYTES;
 
 use crate::types::{
-    ContainerResources, ContainerSpec, Device, ImageMount, Mount, Namespace, RecursiveReadOnly,
-    Seccomp,
+    ContainerResources, ContainerSpec, Device, Mount, Namespace, RecursiveReadOnly, Seccomp,
 };
 
 const CPU_PERIOD_US: i64 = 100_000;
@@ -117,27 +116,8 @@ fn mode(namespace: &Namespace) -> String {
 }
 
 fn mounts(spec: &ContainerSpec) -> Vec<DockerMount> {
-    let images = spec.images.iter().enumerate();
-    let images = images.map(|(idx, image)| image_mount(idx, image));
+    let images = super::image_mounts::mounts(&spec.images);
     spec.mounts.iter().map(mount).chain(images).collect()
-}
-
-/// Docker 28 rejects a second mount of the same image name in a container. Any prefix of an id names the image, so each mount
-/// uses a prefix of a different length.
-fn image_mount(idx: usize, mount: &ImageMount) -> DockerMount {
-    /// Enough digits to identify an image.
-    const MIN_ID_DIGITS: usize = 32;
-    let id = mount.image.trim_start_matches("sha256:");
-    let length = id.len().saturating_sub(idx).max(MIN_ID_DIGITS);
-    DockerMount {
-        typ: Some(MountType::IMAGE),
-        source: Some(id.get(..length).unwrap_or(id).to_owned()),
-        target: Some(mount.target.clone()),
-        image_options: (!mount.sub_path.is_empty()).then(|| MountImageOptions {
-            subpath: Some(mount.sub_path.clone()),
-        }),
-        ..DockerMount::default()
-    }
 }
 
 fn mount(mount: &Mount) -> DockerMount {
@@ -190,26 +170,6 @@ fn to_map(map: &std::collections::BTreeMap<String, String>) -> HashMap<String, S
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn image_mounted_twice_uses_two_names() {
-        let image = |sub_path: &str| ImageMount {
-            image: format!("sha256:{}", "0123456789abcdef".repeat(4)),
-            sub_path: sub_path.into(),
-            target: format!("/{sub_path}"),
-        };
-        let spec = ContainerSpec {
-            images: vec![image(""), image("etc")],
-            ..ContainerSpec::default()
-        };
-        let mounts = mounts(&spec);
-        let sources: Vec<&str> = mounts.iter().flat_map(|it| it.source.as_deref()).collect();
-        assert_ne!(sources[0], sources[1]);
-        assert!(spec.images[0].image.ends_with(sources[0]) && sources[0].starts_with(sources[1]));
-        let within = |it: &DockerMount| it.image_options.clone()?.subpath;
-        let within: Vec<_> = mounts.iter().map(within).collect();
-        assert_eq!(within, [None, Some("etc".to_owned())]);
-    }
 
     #[test]
     fn recursive_read_only_maps_to_bind_options() {
