@@ -115,6 +115,34 @@ unpack_kubectl() {
     touch "$folder/complete"
 }
 
+# Docker Engine and containerd from Debian sid, in the folder that KONTIKI_NEW_DOCKER names. No version is pinned, because sid only
+# keeps its latest packages; `scripts/test-containerd-store` prints the one it got.
+need_new_docker() {
+    [ -n "${KONTIKI_NEW_DOCKER:-}" ] && return
+    local folder=${XDG_CACHE_HOME:-$HOME/.cache}/kontiki/docker-sid apt options package
+    if [ ! -e "$folder/complete" ]; then
+        apt=$folder/apt
+        need_packages debian-archive-keyring
+        say "installing Docker Engine from Debian sid"
+        rm -rf "$folder"
+        mkdir -p "$apt/lists/partial" "$folder/bin"
+        # As for kubectl, apt verifies the packages, and the machine's own are not affected.
+        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian sid main" >"$apt/sources.list"
+        options=(-qq -o Dir::Etc::SourceList="$apt/sources.list" -o Dir::Etc::SourceParts=- -o Dir::State::Lists="$apt/lists"
+            -o Dir::Cache="$apt" -o Acquire::Languages=none -o APT::Sandbox::User=root)
+        apt-get "${options[@]}" --error-on=any update
+        (cd "$apt" && apt-get "${options[@]}" download docker.io containerd)
+        for package in "$apt"/*.deb; do
+            dpkg-deb -x "$package" "$apt/root"
+        done
+        find "$apt/root/usr" -type f -executable \( -name dockerd -o -name docker-proxy -o -name 'containerd*' \) -path '*bin/*' \
+            -exec mv -t "$folder/bin" {} +
+        rm -r "$apt"
+        touch "$folder/complete"
+    fi
+    export KONTIKI_NEW_DOCKER=$folder/bin
+}
+
 # Python with the `kubernetes` package and gRPC's, in a folder of its own; KONTIKI_PYTHON may name another.
 need_python_client() {
     [ -n "${KONTIKI_PYTHON:-}" ] && return

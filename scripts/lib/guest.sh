@@ -1,0 +1,350 @@
+# The part of scripts/guest that runs in the guest: `bash scripts/lib/guest.sh FUNCTION`.
+# shellcheck shell=bash
+set -euo pipefail
+
+export KUBECONFIG=/var/lib/kontiki/server/kubeconfig
+# An emulated processor is ten to twenty times slower than the real one.
+WAIT_SECONDS=300
+IMAGE=busybox:guest
+NODE_1=10.0.2.15
+NODE_2=10.0.2.20
+
+fail() {
+    echo "FAILED: $*" >&2
+    kubectl get nodes,pods -o wide >&2 || true
+    exit 1
+}
+
+# expect WHAT PATTERN COMMAND...: the output of a command must match a glob.
+expect() {
+    local what=$1 pattern=$2 output
+    output=$("${@:3}" 2>&1) || true
+    # shellcheck disable=SC2053 # The pattern is a glob.
+    [[ $output = $pattern ]] || fail "$what: expected '$pattern', got '$output'"
+    echo "ok: $what"
+}
+
+# await WHAT PATTERN COMMAND...: repeats a command until its output matches a glob.
+await() {
+    local what=$1 pattern=$2 deadline=$((SECONDS + WAIT_SECONDS)) output
+    # shellcheck disable=SC2053 # The pattern is a glob.
+    until output=$("${@:3}" 2>&1) && [[ $output = $pattern ]]; do
+        [ "$SECONDS" -lt "$deadline" ] || fail "$what: expected '$pattern' within $WAIT_SECONDS s, got '$output'"
+        sleep 2
+    done
+    echo "ok: $what"
+}
+
+# field KIND/NAME JSONPATH
+field() {
+    kubectl get "$1" -o "jsonpath=$2"
+}
+
+await_ready() {
+    await "$1 is ready" True field "$1" '{.status.conditions[?(@.type=="Ready")].status}'
+}
+
+# pod NAME NODE SCRIPT [CONTAINER_FIELDS] [POD_FIELDS]: replaces a pod. It has the guest's /srv, to leave traces in.
+pod() {
+    kubectl delete pod "$1" --ignore-not-found --now >/dev/null
+    kubectl create -f - >/dev/null <<YAML
+apiVersion: v1
+kind: Pod
+metadata: {name: $1, labels: {app: $1}}
+spec: {
+  nodeName: $2, restartPolicy: Never, volumes: [{name: srv, hostPath: {path: /srv}}], ${5:+$5,}
+  containers: [{name: main, image: '$IMAGE', command: [sh, -c, "$3"], ${4:+$4,} volumeMounts: [{name: srv, mountPath: /srv}]}]
+  }
+YAML
+}
+
+container_of() {
+    field "pod/$1" '{.status.containerStatuses[0].containerID}' | sed 's|.*/||'
+}
+
+# The directory of the cgroup of a pod's container.
+cgroup_of() {
+    local pid
+    pid=$(docker inspect -f '{{.State.Pid}}' "$(container_of "$1")")
+    echo "/sys/fs/cgroup$(sed 's/^0:://' "/proc/$pid/cgroup")"
+}
+
+load_busybox() {
+    local root applet
+    root=$(mktemp -d)
+    chmod 755 "$root"
+    install -D /usr/bin/busybox "$root/bin/busybox"
+    for applet in cat echo head httpd mkdir nc nslookup sh sleep tail timeout wget; do
+        ln -s busybox "$root/bin/$applet"
+    done
+    tar -C "$root" -c . | docker import - "$IMAGE" >/dev/null
+    rm -r "$root"
+}
+
+install_files() {
+    install target/release/kontiki /usr/local/bin/
+    install -m 644 cluster-configs/kontiki@.service /etc/systemd/system/
+    install -D -m 644 -t /etc/systemd/system/kontiki@agent.service.d cluster-configs/kontiki@agent.service.d/*
+    systemctl daemon-reload
+}
+
+# write_agent_config FILE NODE: cluster-configs/agent.toml, edited as its comments say, and a join token.
+write_agent_config() {
+    local token=/etc/kontiki/join-token-$2
+    (umask 077 && kontiki token create --role node | sed -n 1p >"$token")
+    install -m 600 cluster-configs/agent.toml "$1"
+    sed -i -e "s|^servers = .*|servers = [\"$NODE_1:6443\"]|" -e "s|10.0.0.1|$NODE_1|" -e "s|node-1|$2|" \
+        -e "s|/etc/kontiki/join-token|$token|" "$1"
+}
+
+# The steps of "Install" and "Firewalls" in docs/operations.md.
+install_kontiki() {
+    install_files
+    install -D -m 600 cluster-configs/single.toml /etc/kontiki/server.toml
+    firewall-cmd --quiet --add-port=6443/tcp
+    firewall-cmd --quiet --add-port=6443/tcp --permanent
+    systemctl --quiet enable --now kontiki@server
+    load_busybox
+    await "the replica serves" ok kubectl get --raw /readyz
+    write_agent_config /etc/kontiki/agent.toml node-1
+    systemctl --quiet enable --now kontiki@agent
+    await_ready node/node-1
+    await "the default ServiceAccount exists" default field serviceaccount/default '{.metadata.name}'
+}
+
+update_kontiki() {
+    install_files
+    systemctl try-restart kontiki@server kontiki@agent kontiki-node-2.service 2>&1 | grep -v 'not found' || true
+    await "the replica serves" ok kubectl get --raw /readyz
+}
+
+# A second node on the guest's link, in a network namespace. It shares the engine, but not firewalld.
+add_second_node() {
+    [ ! -e /etc/kontiki/node-2.toml ] || return 0
+    write_agent_config /etc/kontiki/node-2.toml node-2
+    sed -i 's|/var/lib/kontiki/agent|/var/lib/kontiki/node-2|' /etc/kontiki/node-2.toml
+    cat >/etc/systemd/system/kontiki-node-2.service <<UNIT
+[Unit]
+After=network-online.target docker.service kontiki@server.service
+[Service]
+Environment=DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/no-bus
+ExecStartPre=bash $PWD/scripts/lib/guest.sh plug_second_node
+ExecStart=nsenter --net=/run/netns/node-2 kontiki agent --config /etc/kontiki/node-2.toml
+Restart=always
+[Install]
+WantedBy=multi-user.target
+UNIT
+    systemctl --quiet enable --now kontiki-node-2
+    await_ready node/node-2
+}
+
+plug_second_node() {
+    [ ! -e /run/netns/node-2 ] || return 0
+    ip netns add node-2
+    ip link add node-2 master lan0 up type veth peer name eth0 netns node-2
+    ip -n node-2 address add "$NODE_2/24" dev eth0
+    ip -n node-2 link set lo up
+    ip -n node-2 link set eth0 up
+    ip -n node-2 route add default via 10.0.2.2
+}
+
+on_node_2() {
+    nsenter --net=/run/netns/node-2 "$@"
+}
+
+# A web server on each node, `web-1` and `web-2`, each with a NodePort Service of its name.
+start_web_servers() {
+    local n
+    add_second_node
+    for n in 1 2; do
+        [ "$(field "pod/web-$n" '{.status.phase}' 2>&1)" != Running ] || continue
+        pod "web-$n" "node-$n" "mkdir /www; echo web-$n >/www/index.html; head -c 200000 /dev/zero >/www/large; exec httpd -f -h /www" \
+            '' 'terminationGracePeriodSeconds: 1'
+        kubectl get "service/web-$n" >/dev/null 2>&1 ||
+            kubectl create service nodeport "web-$n" --tcp=80 "--node-port=3000$n" >/dev/null
+    done
+    await_ready pod/web-1
+    await_ready pod/web-2
+}
+
+# fetch POD HOST[/PATH]
+fetch() {
+    docker exec "$(container_of "$1")" timeout 20 wget -q -O - "http://$2"
+}
+
+count_bytes() {
+    "$@" | wc -c
+}
+
+await_traffic() {
+    await "node 1 reaches a pod of node 2" web-2 fetch web-1 "$(field pod/web-2 '{.status.podIP}')"
+    await "node 2 reaches a pod of node 1" web-1 fetch web-2 "$(field pod/web-1 '{.status.podIP}')"
+    await "a Service answers by its name" web-2 fetch web-1 web-2.default.svc.cluster.local
+    await "full-sized packets arrive" 200000 count_bytes fetch web-2 web-1.default.svc.cluster.local/large
+}
+
+check_system() {
+    # shellcheck source=/dev/null
+    echo "$(. /etc/os-release && echo "$PRETTY_NAME"), Linux $(uname -r), $(systemctl --version | sed -n 1p)," \
+        "firewalld $(firewall-cmd --version), $(docker info -f 'Docker {{.ServerVersion}} with {{.Driver}}')"
+    expect "Docker uses cgroup v2 through systemd" "2 systemd" docker info -f '{{.CgroupVersion}} {{.CgroupDriver}}'
+    pod confined node-1 'cat /proc/self/attr/current'
+    pod unconfined node-1 'cat /proc/self/attr/current' 'securityContext: {appArmorProfile: {type: Unconfined}}'
+    await "AppArmor confines a container" 'docker-default (enforce)' kubectl logs confined
+    await "a pod can opt out of AppArmor" unconfined kubectl logs unconfined
+    kubectl delete pod confined unconfined >/dev/null
+}
+
+check_limits() {
+    local cgroup uid
+    pod limited node-1 'exec sleep 3600' 'resources: {requests: {cpu: 100m, memory: 32Mi}, limits: {cpu: 500m, memory: 64Mi}}'
+    pod shared node-1 'exec sleep 3600' '' 'resources: {limits: {cpu: 700m, memory: 96Mi}}'
+    await_ready pod/limited
+    cgroup=$(cgroup_of limited)
+    uid=$(field pod/limited '{.metadata.uid}')
+    expect "the container's memory limit" $((64 << 20)) cat "$cgroup/memory.max"
+    expect "the container's CPU limit" '50000 100000' cat "$cgroup/cpu.max"
+    expect "the container is in its pod's cgroup, below that of its QoS class" \
+        "*/kubepods*.slice/*-burstable.slice/*-burstable-pod${uid//-/_}.slice" dirname "$cgroup"
+    expect "the pod's memory limit" $((64 << 20)) cat "$cgroup/../memory.max"
+    expect "the pod's CPU limit" '50000 100000' cat "$cgroup/../cpu.max"
+    expect "all pods together have a memory limit" '[1-9]*' cat "$cgroup/../../../memory.max"
+    await_ready pod/shared
+    cgroup=$(cgroup_of shared)
+    # On a reload, systemd overwrites the settings of its cgroups with those that it knows.
+    systemctl daemon-reload
+    expect "a pod-level memory limit" $((96 << 20)) cat "$cgroup/../memory.max"
+    expect "a pod-level CPU limit" '70000 100000' cat "$cgroup/../cpu.max"
+    kubectl delete pod limited shared --now >/dev/null
+    await "a deleted pod's cgroup is removed" '' find /sys/fs/cgroup -name "*pod${uid//-/_}*"
+}
+
+check_oom() {
+    rm -f /srv/eat
+    # Only a child takes the memory. The main process would run on if the kernel did not kill the whole container.
+    pod hungry node-1 'until [ -e /srv/eat ]; do sleep 1; done; tail /dev/zero; sleep 3600' 'resources: {limits: {memory: 48Mi}}'
+    await_ready pod/hungry
+    await "memory.oom.group is set" 1 cat "$(cgroup_of hungry)/memory.oom.group"
+    systemctl daemon-reload
+    touch /srv/eat
+    await "the container is killed with its child" 'OOMKilled 137' \
+        field pod/hungry "{.status.containerStatuses[0].state.terminated['reason','exitCode']}"
+    kubectl delete pod hungry >/dev/null
+}
+
+check_top() {
+    pod busy node-1 'while :; do :; done' 'resources: {limits: {cpu: 200m}}'
+    await_ready pod/busy
+    await "kubectl top pods" 'busy +( )[1-9]*([0-9])m +( )+([0-9])Mi*' kubectl top pod busy --no-headers
+    await "kubectl top nodes" 'node-1 +( )[1-9]*([0-9])m *[1-9]*([0-9])Mi*' kubectl top node node-1 --no-headers
+    kubectl delete pod busy --now >/dev/null
+}
+
+await_firewall_paths() {
+    await_traffic
+    await "a NodePort answers another machine" web-1 on_node_2 timeout 20 busybox wget -q -O - "http://$NODE_1:30001"
+    await "a pod reaches the API" '' docker exec "$(container_of web-1)" nc -w 10 kubernetes.default.svc.cluster.local 443 -e sleep 0
+}
+
+check_firewalld() {
+    expect "firewalld runs" running firewall-cmd --state
+    start_web_servers
+    await_firewall_paths
+    # Shows that the firewall is in force: the replica listens at this port, which nobody has opened.
+    expect "other ports stay closed" '*No route to host*' on_node_2 busybox nc -w 10 "$NODE_1" 6444
+    firewall-cmd --quiet --reload
+    echo "reloaded firewalld"
+    await_firewall_paths
+}
+
+wireguard_key() {
+    field "node/$1" '{.metadata.annotations.kontiki\.io/pod-network}' | sed -n 's/.*"publicKey":"\([^"]*\)".*/\1/p'
+}
+
+# Counts what node 2 receives on its link.
+count_packets() {
+    on_node_2 nft -f - <<RULES
+destroy table inet link_counters
+table inet link_counters {
+    counter wireguard {}
+    counter clear {}
+    chain arrivals {
+        type filter hook prerouting priority -400;
+        iifname eth0 udp dport 8473 counter name wireguard
+        iifname eth0 udp dport 8472 counter name clear
+        iifname eth0 ip daddr 10.244.0.0/16 counter name clear
+    }
+}
+RULES
+}
+
+check_wireguard() {
+    local key
+    start_web_servers
+    sed -i -e '/^pod-network/d' -e '/^node-name/a pod-network = "wireguard"' /etc/kontiki/{agent,node-2}.toml
+    systemctl restart kontiki@agent kontiki-node-2
+    await "node 1 publishes a key" '?*=' wireguard_key node-1
+    await "node 2 publishes a key" '?*=' wireguard_key node-2
+    await "the nodes shake hands" '*latest handshake*' wg show
+    await_traffic
+    count_packets
+    await_traffic
+    expect "the link carries WireGuard" '*packets [1-9]*' on_node_2 nft list counter inet link_counters wireguard
+    expect "the link carries nothing of pods in the clear" '*packets 0 *' on_node_2 nft list counter inet link_counters clear
+    key=$(wireguard_key node-1)
+    systemctl restart kontiki@agent
+    await_traffic
+    expect "the key outlasts a restart of the agent" "$key" wireguard_key node-1
+    expect "the kernel has that key" "*$key*" wg show all public-key
+}
+
+ENDED='{.status.phase} {.status.containerStatuses[0].state.terminated.exitCode} {.status.containerStatuses[0].restartCount}'
+
+before_reboot() {
+    rm -f /srv/{done,failed,graceful}
+    pod 'done' node-1 'echo ran >>/srv/done'
+    pod failed node-1 'echo ran >>/srv/failed; exit 3'
+    # Its slow exit shows that the agent, the engine and the replica are all still there when it ends.
+    pod graceful node-1 "trap 'sleep 5; echo ended >>/srv/graceful; exit 7' TERM; echo ran >>/srv/graceful; while :; do sleep 1; done"
+    kubectl get deployment/lasting >/dev/null 2>&1 ||
+        kubectl create deployment lasting --image "$IMAGE" -- sh -c 'trap exit TERM; while :; do sleep 1; done' >/dev/null
+    await "a pod has succeeded" 'Succeeded 0 0' field pod/done "$ENDED"
+    await "a pod has failed" 'Failed 3 0' field pod/failed "$ENDED"
+    await "a pod runs" ran cat /srv/graceful
+    await "a Deployment is available" 1 field deployment/lasting '{.status.availableReplicas}'
+    # With the agent held back after the boot, the pods' statuses can only be those that it reported while shutting down.
+    systemctl --quiet disable kontiki@agent
+}
+
+stop_order() {
+    journalctl --boot -1 -o cat _PID=1 | sed -n 's/^\(Stopp[a-z]*\) kontiki@\([a-z]*\).*/\1 \2/p' | paste -s -d ,
+}
+
+running_containers() {
+    docker ps -q --filter "name=$1" | wc -l
+}
+
+after_reboot() {
+    # Whatever fails, the next check finds a running agent.
+    trap 'systemctl --quiet enable --now kontiki@agent' EXIT
+    expect "systemd stops the agent before the replica" '*Stopped agent,Stopping server,Stopped server' stop_order
+    expect "a running pod gets its grace period" $'ran\nended' cat /srv/graceful
+    await "the replica serves" ok kubectl get --raw /readyz
+    expect "its end reached the replica" 'Failed 7 0 Terminated' field pod/graceful "$ENDED {.status.reason}"
+    systemctl --quiet enable --now kontiki@agent
+    # By the time a new pod has finished, the agent has seen the old ones.
+    pod fresh node-1 'echo ran'
+    await "a new pod runs" 'Succeeded 0 0' field pod/fresh "$ENDED"
+    await "the Deployment's pod runs again" '[2-9]' running_containers lasting
+    await "the Deployment is available" 1 field deployment/lasting '{.status.availableReplicas}'
+    start_web_servers
+    await_firewall_paths
+    expect "the pod that succeeded keeps its result" 'Succeeded 0 0' field pod/done "$ENDED"
+    expect "the pod that failed keeps its result" 'Failed 3 0' field pod/failed "$ENDED"
+    expect "the pod that was terminated keeps its result" 'Failed 7 0' field pod/graceful "$ENDED"
+    expect "none of them ran again" $'ran\nran\nran\nended' cat /srv/{done,failed,graceful}
+    expect "the agent warns of no pod's network" '' \
+        journalctl --quiet --boot -u kontiki@agent --grep 'cannot be connected to the network'
+}
+
+"$@"
