@@ -30,24 +30,55 @@ await() {
     # shellcheck disable=SC2053 # The pattern is a glob.
     until output=$("${@:3}" 2>&1) && [[ $output = $pattern ]]; do
         [ "$SECONDS" -lt "$deadline" ] || fail "$what: expected '$pattern' within $WAIT_SECONDS s, got '$output'"
-        sleep 2
+        sleep 3
     done
     echo "ok: $what"
 }
 
-# field KIND/NAME JSONPATH
+# api PATH [CURL_OPTION...]: kubectl takes seconds to start on an emulated processor, so the checks share one `kubectl proxy`.
+api() {
+    curl --silent --show-error --fail-with-body --max-time 120 --unix-socket /run/kubectl.sock "${@:2}" "http://localhost$1"
+}
+
+# The API path of KINDS or KINDS/NAME.
+path_of() {
+    case $1 in
+    nodes*) echo "/api/v1/$1" ;;
+    deployments*) echo "/apis/apps/v1/namespaces/default/$1" ;;
+    *) echo "/api/v1/namespaces/default/$1" ;;
+    esac
+}
+
+# field KINDS/NAME JQ_FILTER
 field() {
-    kubectl get "$1" -o "jsonpath=$2"
+    api "$(path_of "$1")" | jq --raw-output "$2"
+}
+
+exists() {
+    api "$(path_of "$1")" >/dev/null 2>&1
+}
+
+delete_pods() {
+    local name
+    for name in "$@"; do
+        exists "pods/$name" || continue
+        api "$(path_of "pods/$name")?gracePeriodSeconds=1" -X DELETE >/dev/null
+        await "pod $name is deleted" 404 api "$(path_of "pods/$name")" --no-fail-with-body -o /dev/null -w '%{http_code}' >/dev/null
+    done
 }
 
 await_ready() {
-    await "$1 is ready" True field "$1" '{.status.conditions[?(@.type=="Ready")].status}'
+    await "$1 is ready" True field "$1" '.status.conditions[] | select(.type == "Ready") | .status'
+}
+
+await_replica() {
+    await "the replica serves" ok api /readyz
 }
 
 # pod NAME NODE SCRIPT [CONTAINER_FIELDS] [POD_FIELDS]: replaces a pod. It has the guest's /srv, to leave traces in.
 pod() {
-    kubectl delete pod "$1" --ignore-not-found --now >/dev/null
-    kubectl create -f - >/dev/null <<YAML
+    delete_pods "$1"
+    expect "pod $1 is created" '*"uid"*' api "$(path_of pods)" -H 'Content-Type: application/yaml' --data-binary @- <<YAML
 apiVersion: v1
 kind: Pod
 metadata: {name: $1, labels: {app: $1}}
@@ -59,7 +90,7 @@ YAML
 }
 
 container_of() {
-    field "pod/$1" '{.status.containerStatuses[0].containerID}' | sed 's|.*/||'
+    field "pods/$1" '.status.containerStatuses[0].containerID' | sed 's|.*/||'
 }
 
 # The directory of the cgroup of a pod's container.
@@ -97,6 +128,19 @@ write_agent_config() {
         -e "s|/etc/kontiki/join-token|$token|" "$1"
 }
 
+start_kubectl_proxy() {
+    cat >/etc/systemd/system/kubectl-proxy.service <<UNIT
+[Service]
+ExecStart=kubectl proxy --kubeconfig $KUBECONFIG --unix-socket /run/kubectl.sock
+Restart=always
+RestartSec=2
+[Install]
+WantedBy=multi-user.target
+UNIT
+    await "the replica has written a kubeconfig" '' test -e "$KUBECONFIG"
+    systemctl --quiet enable --now kubectl-proxy
+}
+
 # The steps of "Install" and "Firewalls" in docs/operations.md.
 install_kontiki() {
     install_files
@@ -105,17 +149,18 @@ install_kontiki() {
     firewall-cmd --quiet --add-port=6443/tcp --permanent
     systemctl --quiet enable --now kontiki@server
     load_busybox
-    await "the replica serves" ok kubectl get --raw /readyz
+    start_kubectl_proxy
+    await_replica
     write_agent_config /etc/kontiki/agent.toml node-1
     systemctl --quiet enable --now kontiki@agent
-    await_ready node/node-1
-    await "the default ServiceAccount exists" default field serviceaccount/default '{.metadata.name}'
+    await_ready nodes/node-1
+    await "the default ServiceAccount exists" default field serviceaccounts/default .metadata.name
 }
 
 update_kontiki() {
     install_files
     systemctl try-restart kontiki@server kontiki@agent kontiki-node-2.service 2>&1 | grep -v 'not found' || true
-    await "the replica serves" ok kubectl get --raw /readyz
+    await_replica
 }
 
 # A second node on the guest's link, in a network namespace. It shares the engine, but not firewalld.
@@ -135,7 +180,7 @@ Restart=always
 WantedBy=multi-user.target
 UNIT
     systemctl --quiet enable --now kontiki-node-2
-    await_ready node/node-2
+    await_ready nodes/node-2
 }
 
 plug_second_node() {
@@ -157,14 +202,14 @@ start_web_servers() {
     local n
     add_second_node
     for n in 1 2; do
-        [ "$(field "pod/web-$n" '{.status.phase}' 2>&1)" != Running ] || continue
+        [ "$(field "pods/web-$n" .status.phase 2>&1)" != Running ] || continue
         pod "web-$n" "node-$n" "mkdir /www; echo web-$n >/www/index.html; head -c 200000 /dev/zero >/www/large; exec httpd -f -h /www" \
             '' 'terminationGracePeriodSeconds: 1'
-        kubectl get "service/web-$n" >/dev/null 2>&1 ||
+        exists "services/web-$n" ||
             kubectl create service nodeport "web-$n" --tcp=80 "--node-port=3000$n" >/dev/null
     done
-    await_ready pod/web-1
-    await_ready pod/web-2
+    await_ready pods/web-1
+    await_ready pods/web-2
 }
 
 # fetch POD HOST[/PATH]
@@ -177,8 +222,8 @@ count_bytes() {
 }
 
 await_traffic() {
-    await "node 1 reaches a pod of node 2" web-2 fetch web-1 "$(field pod/web-2 '{.status.podIP}')"
-    await "node 2 reaches a pod of node 1" web-1 fetch web-2 "$(field pod/web-1 '{.status.podIP}')"
+    await "node 1 reaches a pod of node 2" web-2 fetch web-1 "$(field pods/web-2 .status.podIP)"
+    await "node 2 reaches a pod of node 1" web-1 fetch web-2 "$(field pods/web-1 .status.podIP)"
     await "a Service answers by its name" web-2 fetch web-1 web-2.default.svc.cluster.local
     await "full-sized packets arrive" 200000 count_bytes fetch web-2 web-1.default.svc.cluster.local/large
 }
@@ -190,18 +235,18 @@ check_system() {
     expect "Docker uses cgroup v2 through systemd" "2 systemd" docker info -f '{{.CgroupVersion}} {{.CgroupDriver}}'
     pod confined node-1 'cat /proc/self/attr/current'
     pod unconfined node-1 'cat /proc/self/attr/current' 'securityContext: {appArmorProfile: {type: Unconfined}}'
-    await "AppArmor confines a container" 'docker-default (enforce)' kubectl logs confined
-    await "a pod can opt out of AppArmor" unconfined kubectl logs unconfined
-    kubectl delete pod confined unconfined >/dev/null
+    await "AppArmor confines a container" 'docker-default (enforce)' api "$(path_of pods/confined/log)"
+    await "a pod can opt out of AppArmor" unconfined api "$(path_of pods/unconfined/log)"
+    delete_pods confined unconfined
 }
 
 check_limits() {
     local cgroup uid
     pod limited node-1 'exec sleep 3600' 'resources: {requests: {cpu: 100m, memory: 32Mi}, limits: {cpu: 500m, memory: 64Mi}}'
     pod shared node-1 'exec sleep 3600' '' 'resources: {limits: {cpu: 700m, memory: 96Mi}}'
-    await_ready pod/limited
+    await_ready pods/limited
     cgroup=$(cgroup_of limited)
-    uid=$(field pod/limited '{.metadata.uid}')
+    uid=$(field pods/limited .metadata.uid)
     expect "the container's memory limit" $((64 << 20)) cat "$cgroup/memory.max"
     expect "the container's CPU limit" '50000 100000' cat "$cgroup/cpu.max"
     expect "the container is in its pod's cgroup, below that of its QoS class" \
@@ -209,13 +254,13 @@ check_limits() {
     expect "the pod's memory limit" $((64 << 20)) cat "$cgroup/../memory.max"
     expect "the pod's CPU limit" '50000 100000' cat "$cgroup/../cpu.max"
     expect "all pods together have a memory limit" '[1-9]*' cat "$cgroup/../../../memory.max"
-    await_ready pod/shared
+    await_ready pods/shared
     cgroup=$(cgroup_of shared)
     # On a reload, systemd overwrites the settings of its cgroups with those that it knows.
     systemctl daemon-reload
     expect "a pod-level memory limit" $((96 << 20)) cat "$cgroup/../memory.max"
     expect "a pod-level CPU limit" '70000 100000' cat "$cgroup/../cpu.max"
-    kubectl delete pod limited shared --now >/dev/null
+    delete_pods limited shared
     await "a deleted pod's cgroup is removed" '' find /sys/fs/cgroup -name "*pod${uid//-/_}*"
 }
 
@@ -223,21 +268,21 @@ check_oom() {
     rm -f /srv/eat
     # Only a child takes the memory. The main process would run on if the kernel did not kill the whole container.
     pod hungry node-1 'until [ -e /srv/eat ]; do sleep 1; done; tail /dev/zero; sleep 3600' 'resources: {limits: {memory: 48Mi}}'
-    await_ready pod/hungry
+    await_ready pods/hungry
     await "memory.oom.group is set" 1 cat "$(cgroup_of hungry)/memory.oom.group"
     systemctl daemon-reload
     touch /srv/eat
     await "the container is killed with its child" 'OOMKilled 137' \
-        field pod/hungry "{.status.containerStatuses[0].state.terminated['reason','exitCode']}"
-    kubectl delete pod hungry >/dev/null
+        field pods/hungry '.status.containerStatuses[0].state.terminated | "\(.reason) \(.exitCode)"'
+    delete_pods hungry
 }
 
 check_top() {
     pod busy node-1 'while :; do :; done' 'resources: {limits: {cpu: 200m}}'
-    await_ready pod/busy
+    await_ready pods/busy
     await "kubectl top pods" 'busy +( )[1-9]*([0-9])m +( )+([0-9])Mi*' kubectl top pod busy --no-headers
     await "kubectl top nodes" 'node-1 +( )[1-9]*([0-9])m *[1-9]*([0-9])Mi*' kubectl top node node-1 --no-headers
-    kubectl delete pod busy --now >/dev/null
+    delete_pods busy
 }
 
 await_firewall_paths() {
@@ -258,7 +303,7 @@ check_firewalld() {
 }
 
 wireguard_key() {
-    field "node/$1" '{.metadata.annotations.kontiki\.io/pod-network}' | sed -n 's/.*"publicKey":"\([^"]*\)".*/\1/p'
+    field "nodes/$1" '.metadata.annotations["kontiki.io/pod-network"] | fromjson | .wireguard.publicKey'
 }
 
 # Counts what node 2 receives on its link.
@@ -298,7 +343,7 @@ check_wireguard() {
     expect "the kernel has that key" "*$key*" wg show all public-key
 }
 
-ENDED='{.status.phase} {.status.containerStatuses[0].state.terminated.exitCode} {.status.containerStatuses[0].restartCount}'
+ENDED='.status | "\(.phase) \(.containerStatuses[0] | "\(.state.terminated.exitCode) \(.restartCount)")"'
 
 before_reboot() {
     rm -f /srv/{done,failed,graceful}
@@ -306,12 +351,12 @@ before_reboot() {
     pod failed node-1 'echo ran >>/srv/failed; exit 3'
     # Its slow exit shows that the agent, the engine and the replica are all still there when it ends.
     pod graceful node-1 "trap 'sleep 5; echo ended >>/srv/graceful; exit 7' TERM; echo ran >>/srv/graceful; while :; do sleep 1; done"
-    kubectl get deployment/lasting >/dev/null 2>&1 ||
+    exists deployments/lasting ||
         kubectl create deployment lasting --image "$IMAGE" -- sh -c 'trap exit TERM; while :; do sleep 1; done' >/dev/null
-    await "a pod has succeeded" 'Succeeded 0 0' field pod/done "$ENDED"
-    await "a pod has failed" 'Failed 3 0' field pod/failed "$ENDED"
+    await "a pod has succeeded" 'Succeeded 0 0' field pods/done "$ENDED"
+    await "a pod has failed" 'Failed 3 0' field pods/failed "$ENDED"
     await "a pod runs" ran cat /srv/graceful
-    await "a Deployment is available" 1 field deployment/lasting '{.status.availableReplicas}'
+    await "a Deployment is available" 1 field deployments/lasting .status.availableReplicas
     # With the agent held back after the boot, the pods' statuses can only be those that it reported while shutting down.
     systemctl --quiet disable kontiki@agent
 }
@@ -329,19 +374,20 @@ after_reboot() {
     trap 'systemctl --quiet enable --now kontiki@agent' EXIT
     expect "systemd stops the agent before the replica" '*Stopped agent,Stopping server,Stopped server' stop_order
     expect "a running pod gets its grace period" $'ran\nended' cat /srv/graceful
-    await "the replica serves" ok kubectl get --raw /readyz
-    expect "its end reached the replica" 'Failed 7 0 Terminated' field pod/graceful "$ENDED {.status.reason}"
+    await_replica
+    expect "its end reached the replica" 'Failed 7 0' field pods/graceful "$ENDED"
+    expect "its status names the shutdown" Terminated field pods/graceful .status.reason
     systemctl --quiet enable --now kontiki@agent
     # By the time a new pod has finished, the agent has seen the old ones.
     pod fresh node-1 'echo ran'
-    await "a new pod runs" 'Succeeded 0 0' field pod/fresh "$ENDED"
+    await "a new pod runs" 'Succeeded 0 0' field pods/fresh "$ENDED"
     await "the Deployment's pod runs again" '[2-9]' running_containers lasting
-    await "the Deployment is available" 1 field deployment/lasting '{.status.availableReplicas}'
+    await "the Deployment is available" 1 field deployments/lasting .status.availableReplicas
     start_web_servers
     await_firewall_paths
-    expect "the pod that succeeded keeps its result" 'Succeeded 0 0' field pod/done "$ENDED"
-    expect "the pod that failed keeps its result" 'Failed 3 0' field pod/failed "$ENDED"
-    expect "the pod that was terminated keeps its result" 'Failed 7 0' field pod/graceful "$ENDED"
+    expect "the pod that succeeded keeps its result" 'Succeeded 0 0' field pods/done "$ENDED"
+    expect "the pod that failed keeps its result" 'Failed 3 0' field pods/failed "$ENDED"
+    expect "the pod that was terminated keeps its result" 'Failed 7 0' field pods/graceful "$ENDED"
     expect "none of them ran again" $'ran\nran\nran\nended' cat /srv/{done,failed,graceful}
     expect "the agent warns of no pod's network" '' \
         journalctl --quiet --boot -u kontiki@agent --grep 'cannot be connected to the network'
