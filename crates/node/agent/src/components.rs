@@ -214,6 +214,7 @@ pub async fn node_info(
         thresholds: config.thresholds,
         unsafe_sysctls: config.unsafe_sysctls.clone(),
         resolv_conf: config.resolv_conf.clone(),
+        credential_sources: config.credential_sources.clone(),
         clock,
         random,
         data_dir: config.data_dir.clone(),

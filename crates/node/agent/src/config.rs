@@ -43,6 +43,7 @@ pub struct AgentConfig {
     pub unsafe_sysctls: Vec<String>,
     /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
     pub resolv_conf: Option<PathBuf>,
+    pub credential_sources: crate::CredentialSources,
     /// Ports of the proxy for Ingresses and Gateways. `None` disables the proxy.
     pub ingress: Option<IngressPorts>,
     pub version: String,

@@ -137,6 +137,7 @@ pub fn config(
         thresholds: Thresholds::default(),
         unsafe_sysctls: Vec::new(),
         resolv_conf: None,
+        credential_sources: crate::CredentialSources::default(),
         version,
         host: Some(host),
     }

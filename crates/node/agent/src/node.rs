@@ -68,6 +68,7 @@ pub struct NodeInfo {
     pub unsafe_sysctls: Vec<String>,
     /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
     pub resolv_conf: Option<PathBuf>,
+    pub credential_sources: crate::CredentialSources,
     pub clock: SharedClock,
     pub random: Arc<dyn Random>,
     pub data_dir: PathBuf,

@@ -37,6 +37,7 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
         thresholds: Thresholds::default(),
         unsafe_sysctls: Vec::new(),
         resolv_conf: None,
+        credential_sources: crate::CredentialSources::default(),
         clock,
         random: Arc::new(SeededRandom::new(1)),
         writes_files: data_dir.is_some(),

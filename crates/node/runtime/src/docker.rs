@@ -10,7 +10,9 @@ mod defaults;
 mod hijack;
 mod logs;
 mod process_tree;
+mod image_mounts;
 mod processes;
+mod pull;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -32,6 +34,7 @@ use parking_lot::Mutex;
 
 use self::defaults::Defaults;
 use self::process_tree::KillOrder;
+pub use self::pull::DEFAULT_PROGRESS_TIMEOUT;
 use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
@@ -39,7 +42,7 @@ use crate::types::{
 use crate::{Archive, AttachSpec, Error, ExecSpec, Result, Runtime, Size, Streams};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for the first byte of a pull.
+/// Longest wait for the first byte of the response to a load or a save.
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Streams live as long as their container.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
@@ -49,6 +52,7 @@ pub struct Docker {
     socket: String,
     defaults: Defaults,
     client: Mutex<Option<bollard::Docker>>,
+    progress_timeout: Duration,
 }
 
 impl Docker {
@@ -58,6 +62,7 @@ impl Docker {
             socket: host.trim_start_matches("unix://").to_owned(),
             defaults: Defaults::detect(None),
             client: Mutex::new(None),
+            progress_timeout: DEFAULT_PROGRESS_TIMEOUT,
         }
     }
 
@@ -65,6 +70,12 @@ impl Docker {
     #[must_use]
     pub fn with_open_files(mut self, limit: Option<u64>) -> Self {
         self.defaults = Defaults::detect(limit);
+        self
+    }
+
+    /// Sets how long a pull may go without progress before it fails with [`Error::Stalled`].
+    pub fn with_progress_timeout(mut self, timeout: Duration) -> Self {
+        self.progress_timeout = timeout;
         self
     }
 
@@ -123,15 +134,14 @@ impl Docker {
         reference: &str,
         credentials: Option<&Credentials>,
     ) -> Result<Image> {
-        let client = self.client(PULL_TIMEOUT).await?;
+        let client = self.client(STREAM_TIMEOUT).await?;
         let options = CreateImageOptions {
             from_image: Some(with_tag(reference)),
             ..CreateImageOptions::default()
         };
-        // Errors of a pull arrive in the progress stream, so read it to its end.
         let credentials = credentials.map(docker_credentials);
-        let mut progress = std::pin::pin!(client.create_image(Some(options), None, credentials));
-        while progress.try_next().await?.is_some() {}
+        let progress = client.create_image(Some(options), None, credentials);
+        pull::follow(progress.err_into(), self.progress_timeout).await?;
         let pulled = self.image_inner(reference).await?;
         pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
     }
@@ -334,7 +344,11 @@ impl Runtime for Docker {
             // Checked each time, because the engine may have been upgraded.
             let version = client.version().await?;
             if convert::mounts_images(&version.api_version.unwrap_or_default()) {
-                return Ok(None);
+                if !image_mounts::limits_length(&version.version.unwrap_or_default()) {
+                    return Ok(None);
+                }
+                // The agent's own mount works at any path, but only overlay2 reveals its layers.
+                return Ok(convert::layers(client.inspect_image(id).await?).ok());
             }
             convert::layers(client.inspect_image(id).await?).map(Some)
         }
@@ -428,7 +442,7 @@ impl From<bollard::errors::Error> for Error {
                 304 => Self::Conflict("the container is already in that state".into()),
                 404 => Self::NotFound(message),
                 409 => Self::Conflict(message),
-                _ => Self::Refused(message),
+                _ => image_mounts::explain(Self::Refused(message)),
             },
             Bollard::DockerStreamError { error } => Self::Refused(error),
             other => Self::Unreachable(other.to_string()),
