@@ -5,6 +5,7 @@
 //! a condition, and tries again. If several nodes run on one machine, one of them serves, and another one takes over when it
 //! stops.
 
+mod default_certificate;
 mod endpoints;
 
 use std::collections::BTreeMap;
@@ -14,6 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use ipnet::IpNet;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_ingress::{Proxy, serve};
 use kontiki_routes::{Backend, CERTIFICATES, Certificate, ROUTES, Routes, Table};
@@ -22,16 +24,27 @@ use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 
+pub use self::default_certificate::CertificateFiles;
 use self::endpoints::Slices;
 use crate::cache::{ObjectCache, parse};
 use crate::config::IngressPorts;
-use crate::task::stopped;
+use crate::task::{AbortOnDrop, stopped};
 
 /// Changes that arrive within this time are applied together.
 const DEBOUNCE: Duration = Duration::from_millis(20);
 /// Pause before binding a port again that was in use.
 const RETRY: Duration = Duration::from_secs(2);
 const BACKLOG: u32 = 1024;
+
+/// The configuration of the proxy for Ingresses and Gateways.
+#[derive(Debug, Clone)]
+pub struct IngressConfig {
+    pub ports: IngressPorts,
+    /// The load balancers and proxies whose `X-Forwarded-*` headers are believed.
+    pub trusted_proxies: Vec<IpNet>,
+    /// The certificate for hosts that have none.
+    pub default_certificate: Option<CertificateFiles>,
+}
 
 /// Connects the proxy's task with the rest of the agent.
 #[derive(Default)]
@@ -92,16 +105,23 @@ impl Ingress {
     pub(crate) async fn run(
         self: Arc<Self>,
         cache: Arc<ObjectCache>,
-        ports: Option<IngressPorts>,
+        config: Option<IngressConfig>,
         mut shutdown: watch::Receiver<bool>,
     ) {
-        let Some(ports) = ports else {
+        let Some(IngressConfig {
+            ports,
+            trusted_proxies,
+            default_certificate,
+        }) = config
+        else {
             return;
         };
         let message = "there are no Ingresses or routes";
         let nothing = || (false, "NothingToServe", message.to_owned());
         self.report(nothing());
-        let proxy = Proxy::default();
+        let proxy = Proxy::new(trusted_proxies);
+        let _reloader = default_certificate
+            .map(|files| AbortOnDrop(spawn(TaskKind::Network, files.follow(proxy.clone()))));
         let mut config = ProxyConfig::default();
         let mut ports = [(ports.http, false), (ports.https, true)].map(|(number, secure)| Port {
             number,
@@ -195,8 +215,8 @@ impl ProxyConfig {
                 Some((format!("{namespace}/{name}"), parse::<Routes>(json)?))
             });
             let named: Vec<(String, Routes)> = named.collect();
-            let rules = named.iter().flat_map(|(_, routes)| &routes.rules);
-            self.backends = rules.flat_map(|rule| &rule.backends).cloned().collect();
+            let backends = named.iter().flat_map(|(_, routes)| routes.backends());
+            self.backends = backends.cloned().collect();
             self.routes = routes;
             Table::new(named.iter().map(|(name, routes)| (name.as_str(), routes)))
         });

@@ -1,11 +1,11 @@
 //! Applies the filters of the Gateway API to requests and responses.
 
-use http::header::{self, HeaderMap, HeaderName, HeaderValue};
+use http::header::{HeaderMap, HeaderName, HeaderValue};
 use http::uri::{PathAndQuery, Uri};
 use http::{Response, StatusCode};
 use kontiki_routes::{Header, HeaderFilter, PathChange, RedirectFilter};
 
-use crate::response::{Body, respond};
+use crate::response::{Body, redirect_to};
 
 pub fn modify_headers(headers: &mut HeaderMap, filter: &HeaderFilter) {
     for name in &filter.remove {
@@ -22,6 +22,14 @@ pub fn modify_headers(headers: &mut HeaderMap, filter: &HeaderFilter) {
 /// The CRD's schema validates names, so only values with control characters fail to parse.
 fn parse_header(header: &Header) -> Option<(HeaderName, HeaderValue)> {
     Some((header.name.parse().ok()?, header.value.parse().ok()?))
+}
+
+/// Sets a header, or removes it if the value is invalid, so that the client's value never survives.
+pub fn set_header(headers: &mut HeaderMap, name: &'static str, value: &str) {
+    match HeaderValue::from_str(value) {
+        Ok(value) => headers.insert(name, value),
+        Err(_) => headers.remove(name),
+    };
 }
 
 /// Applies a path modifier, and keeps the query.
@@ -70,16 +78,9 @@ pub fn redirect(filter: &RedirectFilter, url: &RequestUrl<'_>) -> Response<Body>
     let change = filter.path.clone().unwrap_or_default();
     let path = modify_path(url.uri, &change, url.prefix_bytes);
     let path = path.as_ref().map_or("/", PathAndQuery::as_str);
-    let location = HeaderValue::try_from(format!("{scheme}://{host}{port}{path}"));
     let code = StatusCode::from_u16(filter.status_code.unwrap_or(302));
-    let mut response = respond(
-        code.unwrap_or(StatusCode::FOUND),
-        "redirecting to the URL in the Location header",
-    );
-    if let Ok(location) = location {
-        response.headers_mut().insert(header::LOCATION, location);
-    }
-    response
+    let location = format!("{scheme}://{host}{port}{path}");
+    redirect_to(code.unwrap_or(StatusCode::FOUND), &location)
 }
 
 #[cfg(test)]

@@ -1,31 +1,30 @@
-//! Forwards one request: finds its rule, applies the filters, and proxies it to a pod.
+//! Handles one request: finds its rule, enforces the policy, applies the filters, and hands the request to `upstream`.
 //!
-//! A request is only retried on another endpoint if none of it was sent. The one exception is from RFC 9110, 9.2.2: a safe
-//! request without a body is retried if a pooled connection turns out to be closed.
+//! The steps have nginx's order, so that redirects and CORS preflights need no credentials.
 
-use std::net::IpAddr;
+use std::convert::identity;
 use std::time::Duration;
 
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
-use http::uri::{Authority, PathAndQuery, Scheme, Uri};
+use http::uri::{Authority, PathAndQuery, Uri};
 use http::{Method, Request, Response, StatusCode, Version};
-use http_body::Body as _;
 use http_body_util::Either;
 use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_routes::policy::Policy;
 use kontiki_routes::{Backend, Filter, MatchedRule};
 
-use crate::balance::{Endpoints, choose};
-use crate::filters::{RequestUrl, modify_headers, modify_path, redirect};
-use crate::pool::{SendError, SharedBody};
+use crate::access::{self, Permit};
+use crate::balance::choose;
+use crate::body::{ResponseBody, SharedBody};
+use crate::filters::{modify_headers, modify_path, set_header};
+use crate::origin::{Client, Origin};
 use crate::response::{Body, respond};
-use crate::{Proxy, tunnel};
-
-/// The timeout for response headers, unless the route sets one (like nginx's `proxy_read_timeout`).
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of endpoints that one request is tried on.
-const MAX_ATTEMPTS: usize = 3;
+use crate::upstream::{self, Upstream};
+use crate::variables::Variables;
+use crate::{Proxy, affinity, cors, redirects, tunnel};
 
 /// Headers that apply to a single connection, and must not be forwarded.
 const HOP_BY_HOP: [HeaderName; 6] = [
@@ -37,71 +36,178 @@ const HOP_BY_HOP: [HeaderName; 6] = [
     header::EXPECT,
 ];
 
-/// The client of a request.
-#[derive(Debug, Clone, Copy)]
-pub struct Client {
-    pub address: IpAddr,
-    /// Whether the client is connected over TLS.
+/// A request without its body.
+pub struct Head {
+    pub parts: Parts,
+    pub authority: Authority,
+    /// The host that selects the rule: in lower case, without a port.
+    pub host: String,
+    /// Whether the rules for port 443 apply.
     pub secure: bool,
+    pub origin: Origin,
+    /// Whether the proxy itself asks an authentication service with this request.
+    pub is_subrequest: bool,
+}
+
+impl Head {
+    /// The host that has selected the rule, with the port that the client has named.
+    pub fn host_and_port(&self) -> String {
+        match self.authority.port_u16() {
+            Some(port) => format!("{}:{port}", self.host),
+            None => self.host.clone(),
+        }
+    }
+}
+
+/// A client's request to switch protocols.
+pub struct Upgrade {
+    protocol: HeaderValue,
+    client_side: OnUpgrade,
 }
 
 /// Handles a request, and returns either a pod's response or one from the proxy itself.
-pub async fn handle(proxy: &Proxy, client: Client, request: Request<Incoming>) -> Response<Body> {
-    match forward(proxy, client, request).await {
-        Ok(response) => response.map(Either::Left),
-        Err(response) => response,
+pub async fn handle(
+    proxy: &Proxy,
+    client: Client,
+    mut request: Request<Incoming>,
+) -> Response<Body> {
+    let authority = match validate(&request) {
+        Ok(authority) => authority,
+        Err(response) => return response,
+    };
+    let upgrade = tunnel::requested_protocol(request.headers()).map(|protocol| Upgrade {
+        protocol,
+        client_side: hyper::upgrade::on(&mut request),
+    });
+    let (parts, body) = request.into_parts();
+    let head = Head {
+        origin: Origin::new(client, &parts.headers, &authority, &proxy.0.trusted_proxies),
+        host: authority.host().trim_end_matches('.').to_ascii_lowercase(),
+        secure: client.secure,
+        is_subrequest: false,
+        authority,
+        parts,
+    };
+    route(proxy, head, Some(body), upgrade).await
+}
+
+/// Finds the rule for a request, and follows it.
+pub async fn route(
+    proxy: &Proxy,
+    head: Head,
+    body: Option<Incoming>,
+    upgrade: Option<Upgrade>,
+) -> Response<Body> {
+    let matched = proxy
+        .0
+        .table
+        .load()
+        .find(head.secure, &head.host, &head.parts);
+    let Some(matched) = matched else {
+        let text = "no Ingress or HTTPRoute matches this host and path";
+        return respond(StatusCode::NOT_FOUND, text);
+    };
+    if let Err(response) = access::check_open(&matched) {
+        return response;
     }
+    let cors = matched.policy.as_ref().and_then(|it| it.cors.as_ref());
+    let cors = cors.map(|cors| cors::Verdict::new(cors, &head.parts));
+    let mut response = if cors.as_ref().is_some_and(cors::Verdict::is_preflight) {
+        cors::preflight_response()
+    } else {
+        let forwarded = forward(proxy, &matched, head, body, upgrade).await;
+        forwarded.unwrap_or_else(identity)
+    };
+    if let Some(cors) = cors {
+        cors.apply(response.headers_mut());
+    }
+    response
 }
 
 /// Forwards a request to a pod. The error is a response of the proxy itself.
 async fn forward(
     proxy: &Proxy,
-    client: Client,
-    mut request: Request<Incoming>,
-) -> Result<Response<Incoming>, Response<Body>> {
-    let authority = validate(&request)?;
-    let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
-    let upgrade = tunnel::requested_protocol(request.headers());
-    let client_side = upgrade.is_some().then(|| hyper::upgrade::on(&mut request));
-    let (mut parts, body) = request.into_parts();
-    let matched = proxy.0.table.load_full().find(client.secure, &host, &parts);
-    let not_found = || {
-        let text = "no Ingress or HTTPRoute matches this host and path";
-        respond(StatusCode::NOT_FOUND, text)
-    };
-    let matched = matched.ok_or_else(not_found)?;
-    let url = RequestUrl {
-        secure: client.secure,
-        host: &host,
-        port: authority.port_u16(),
-        uri: &parts.uri,
-        prefix_bytes: matched.prefix_bytes,
-    };
-    let mut redirects = matched.rule.filters.iter();
-    if let Some(filter) = redirects.find_map(|it| it.request_redirect.as_ref()) {
-        return Err(redirect(filter, &url));
+    matched: &MatchedRule,
+    mut head: Head,
+    body: Option<Incoming>,
+    upgrade: Option<Upgrade>,
+) -> Result<Response<Body>, Response<Body>> {
+    let policy = matched.policy.as_deref();
+    redirects::check(proxy, &head, matched)?;
+    // This comes before anything adds headers, which the client could otherwise remove by naming them in `Connection`.
+    remove_hop_by_hop_headers(&mut head.parts.headers);
+    head.origin.set_forwarded_headers(&mut head.parts.headers);
+    if policy.is_some_and(|policy| policy.has_nginx_headers) {
+        set_nginx_headers(&mut head);
     }
+    let mut admission = access::admit(proxy, &mut head, matched).await?;
+    let body = SharedBody::new(body, policy.and_then(|policy| policy.max_body_bytes))?;
     let backend = choose(&matched.rule.backends).filter(|it| !it.service.is_empty());
     let backend = backend.ok_or_else(|| {
         let text = "the route has no valid backend";
         respond(StatusCode::INTERNAL_SERVER_ERROR, text)
     })?;
+    if let Some(policy) = policy {
+        rewrite(&mut head, matched, policy)?;
+    }
     let filters = matched.rule.filters.iter().chain(&backend.filters);
     let filters: Vec<&Filter> = filters.collect();
-    remove_hop_by_hop_headers(&mut parts.headers);
-    set_forwarded_headers(&mut parts, client, &authority);
-    let authority = apply_request_filters(&mut parts, &filters, authority, matched.prefix_bytes);
-    if let Some(protocol) = upgrade {
-        let headers = &mut parts.headers;
+    head.authority = apply_request_filters(
+        &mut head.parts,
+        &filters,
+        head.authority,
+        matched.prefix_bytes,
+    );
+    let client_side = upgrade.map(|upgrade| {
+        let headers = &mut head.parts.headers;
         headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
-        headers.insert(header::UPGRADE, protocol);
-    }
-    let body = SharedBody::new(body);
-    let mut response = send(proxy, &matched, backend, parts, body, &authority).await?;
-    adapt_response(&mut response, client_side)?;
+        headers.insert(header::UPGRADE, upgrade.protocol);
+        upgrade.client_side
+    });
+    let response = send(proxy, matched, backend, &head, &body).await?;
+    let read_timeout_s = policy.and_then(|policy| policy.timeouts.read_s);
+    let read_timeout = read_timeout_s.map(|seconds| Duration::from_secs(seconds.into()));
+    let permits = std::mem::take(&mut admission.permits);
+    let mut response = adapt_response(response, client_side, &body, read_timeout, permits)?;
+    admission.set_cookies(&mut response);
     let modifiers = filters.iter();
     for filter in modifiers.filter_map(|it| it.response_header_modifier.as_ref()) {
         modify_headers(response.headers_mut(), filter);
+    }
+    Ok(response)
+}
+
+/// Sends a request to a pod of a backend.
+async fn send(
+    proxy: &Proxy,
+    matched: &MatchedRule,
+    backend: &Backend,
+    head: &Head,
+    body: &SharedBody,
+) -> Result<Response<Incoming>, Response<Body>> {
+    let backends = proxy.0.backends.load_full();
+    let Some(endpoints) = backends.get(backend) else {
+        let code = if matched.rule.is_missing_500 {
+            StatusCode::INTERNAL_SERVER_ERROR
+        } else {
+            StatusCode::SERVICE_UNAVAILABLE
+        };
+        return Err(respond(code, "the Service or its port does not exist"));
+    };
+    let affinity = matched.policy.as_ref().and_then(|it| it.affinity.as_ref());
+    let pinned = affinity.and_then(|it| affinity::pinned(it, &head.parts.headers, endpoints));
+    let upstream = Upstream {
+        pinned,
+        ..Upstream::for_rule(matched, endpoints, head.secure)
+    };
+    let sent = upstream::send(proxy, &upstream, &head.parts, &head.authority, body).await;
+    let (mut response, address) = sent?;
+    if let Some(affinity) = affinity
+        && pinned.is_none_or(|pinned| pinned != address && affinity.change_on_failure)
+        && let Some(cookie) =
+            affinity::cookie(affinity, address, &matched.rule, head.origin.is_https)
+    {
+        response.headers_mut().append(header::SET_COOKIE, cookie);
     }
     Ok(response)
 }
@@ -125,20 +231,28 @@ fn validate(request: &Request<Incoming>) -> Result<Authority, Response<Body>> {
 
 /// Prepares a pod's response for the client's connection. If the pod switches protocols, starts a tunnel between the two.
 fn adapt_response(
-    response: &mut Response<Incoming>,
+    mut response: Response<Incoming>,
     client_side: Option<OnUpgrade>,
-) -> Result<(), Response<Body>> {
+    request_body: &SharedBody,
+    read_timeout: Option<Duration>,
+    mut permits: Vec<Permit>,
+) -> Result<Response<Body>, Response<Body>> {
     *response.version_mut() = Version::HTTP_11;
     if response.status() != StatusCode::SWITCHING_PROTOCOLS {
         remove_hop_by_hop_headers(response.headers_mut());
-        return Ok(());
-    }
-    let Some(client_side) = client_side else {
+    } else if let Some(client_side) = client_side {
+        tunnel::join(
+            client_side,
+            &mut response,
+            read_timeout,
+            std::mem::take(&mut permits),
+        );
+    } else {
         let text = "the pod switched protocols without an upgrade request";
         return Err(respond(StatusCode::BAD_GATEWAY, text));
-    };
-    tunnel::join(client_side, response);
-    Ok(())
+    }
+    Ok(response
+        .map(|body| Either::Left(ResponseBody::new(body, request_body, read_timeout, permits))))
 }
 
 /// The request's host and port, from the URI (HTTP/2) or else from the `Host` header.
@@ -182,26 +296,46 @@ fn remove_hop_by_hop_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Sets the `X-Forwarded-*` and `X-Real-IP` headers. Values that the client sent are overwritten, because they may be forged.
-fn set_forwarded_headers(parts: &mut Parts, client: Client, authority: &Authority) {
-    let (scheme, default_port) = if client.secure {
-        ("https", 443)
-    } else {
-        ("http", 80)
-    };
-    let port = authority.port_u16().unwrap_or(default_port);
-    let address = client.address.to_string();
-    for (name, value) in [
-        ("x-forwarded-for", address.as_str()),
-        ("x-real-ip", &address),
-        ("x-forwarded-proto", scheme),
-        ("x-forwarded-host", authority.as_str()),
-        ("x-forwarded-port", &port.to_string()),
-    ] {
-        if let Ok(value) = HeaderValue::from_str(value) {
-            parts.headers.insert(name, value);
-        }
+/// Sets the headers that applications behind ingress-nginx may rely on.
+fn set_nginx_headers(head: &mut Head) {
+    let headers = &mut head.parts.headers;
+    set_header(headers, "x-scheme", head.origin.scheme());
+    set_header(headers, "x-forwarded-scheme", head.origin.scheme());
+    if !headers.contains_key("x-request-id") {
+        let id = format!("{:016x}{:016x}", SystemRandom.bits(), SystemRandom.bits());
+        set_header(headers, "x-request-id", &id);
     }
+    // CGI turns this header into `HTTP_PROXY`, which the application's own HTTP client would obey (httpoxy).
+    headers.remove("proxy");
+}
+
+/// Applies a policy's changes of the host and the path.
+fn rewrite(head: &mut Head, matched: &MatchedRule, policy: &Policy) -> Result<(), Response<Body>> {
+    let invalid = |text: &str| respond(StatusCode::BAD_REQUEST, text);
+    let variables = Variables { head, matched };
+    let expand = |template: &Option<String>| Some(variables.expand(template.as_deref()?));
+    let (host, prefix) = (
+        expand(&policy.upstream_host),
+        expand(&policy.forwarded_prefix),
+    );
+    if let Some(target) = variables.rewritten_url() {
+        let slash = if target.starts_with('/') { "" } else { "/" };
+        let uri = format!("{slash}{target}").parse::<PathAndQuery>().ok();
+        // With `/static(.*)` and the target `/public/$1`, the path `/static../admin` would leave `/public`.
+        let uri = uri.filter(|uri| has_no_dot_segments(uri.path()));
+        head.parts.uri = uri
+            .ok_or_else(|| invalid("the rewritten path is invalid"))?
+            .into();
+    }
+    if let Some(host) = host {
+        head.authority = host
+            .parse()
+            .map_err(|_| invalid("the rewritten host is invalid"))?;
+    }
+    if let Some(prefix) = prefix {
+        set_header(&mut head.parts.headers, "x-forwarded-prefix", &prefix);
+    }
+    Ok(())
 }
 
 /// Applies header and URL rewrite filters. Returns the authority to send to the pod.
@@ -230,93 +364,4 @@ fn apply_request_filters(
     }
     parts.uri = Uri::from(path.unwrap_or_else(|| PathAndQuery::from_static("/")));
     host
-}
-
-/// Tries endpoints until one responds. The error is the proxy's own response.
-async fn send(
-    proxy: &Proxy,
-    matched: &MatchedRule,
-    backend: &Backend,
-    parts: Parts,
-    body: SharedBody,
-    host: &Authority,
-) -> Result<Response<Incoming>, Response<Body>> {
-    let backends = proxy.0.backends.load_full();
-    let Some(endpoints) = backends.get(backend) else {
-        let code = if matched.rule.is_missing_500 {
-            StatusCode::INTERNAL_SERVER_ERROR
-        } else {
-            StatusCode::SERVICE_UNAVAILABLE
-        };
-        return Err(respond(code, "the Service or its port does not exist"));
-    };
-    let timeout = match matched.rule.timeout_ms {
-        0 => RESPONSE_TIMEOUT,
-        timeout_ms => Duration::from_millis(timeout_ms),
-    };
-    let is_repeatable = parts.method.is_safe() && body.is_end_stream();
-    let attempts = async {
-        let mut n_left = MAX_ATTEMPTS;
-        loop {
-            let Some(target) = endpoints.next() else {
-                let text = "the Service has no ready endpoints";
-                return Err(respond(StatusCode::SERVICE_UNAVAILABLE, text));
-            };
-            let request = request(parts.clone(), body.clone(), host, endpoints);
-            let SendError {
-                reason,
-                is_unsent,
-                was_pooled,
-            } = match proxy.0.pool.send(target, endpoints.is_h2c, request).await {
-                Ok(response) => return Ok(response),
-                Err(failure) => failure,
-            };
-            n_left -= 1;
-            let can_retry = (is_unsent && body.is_unread()) || (was_pooled && is_repeatable);
-            if !can_retry || n_left == 0 {
-                tracing::debug!(%target, reason, "request to a pod failed");
-                return Err(respond(StatusCode::BAD_GATEWAY, "the pod did not answer"));
-            }
-        }
-    };
-    let result = tokio::time::timeout(timeout, attempts).await;
-    let text = "timed out waiting for the pod's response";
-    result.unwrap_or_else(|_| Err(respond(StatusCode::GATEWAY_TIMEOUT, text)))
-}
-
-/// Builds the request in the HTTP version that the endpoints speak.
-fn request(
-    mut parts: Parts,
-    body: SharedBody,
-    host: &Authority,
-    target: &Endpoints,
-) -> Request<SharedBody> {
-    if target.is_h2c {
-        parts.version = Version::HTTP_2;
-        parts.headers.remove(header::HOST);
-        let mut uri = parts.uri.into_parts();
-        (uri.scheme, uri.authority) = (Some(Scheme::HTTP), Some(host.clone()));
-        parts.uri = Uri::from_parts(uri).unwrap_or_default();
-    } else {
-        parts.version = Version::HTTP_11;
-        if let Ok(host) = HeaderValue::from_str(host.as_str()) {
-            parts.headers.insert(header::HOST, host);
-        }
-        join_cookies(&mut parts.headers);
-    }
-    Request::from_parts(parts, body)
-}
-
-/// HTTP/2 may split cookies over several headers, but HTTP/1.1 requires a single one (RFC 9113, 8.2.3).
-fn join_cookies(headers: &mut HeaderMap) {
-    let cookies: Vec<&[u8]> = headers
-        .get_all(header::COOKIE)
-        .iter()
-        .map(HeaderValue::as_bytes)
-        .collect();
-    if cookies.len() > 1
-        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
-    {
-        headers.insert(header::COOKIE, joined);
-    }
 }

@@ -18,6 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 
+use crate::origin::Client;
 use crate::{Proxy, forward, tls};
 
 /// The timeout for an idle client connection, and for reading a request's headers (like nginx's `keepalive_timeout`).
@@ -124,7 +125,7 @@ async fn serve_requests<S>(
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let client = forward::Client {
+    let client = Client {
         address: peer.ip().to_canonical(),
         secure,
     };

@@ -4,37 +4,61 @@
 //! unsent requests, and cannot close its connections to a pod that has terminated.
 
 use std::collections::HashMap;
+use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use http::{Request, Response};
-use http_body::{Body, Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::tls::insecure_client_config;
 use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
+use tokio_rustls::TlsConnector;
 
 use crate::balance::Backends;
+use crate::body::SharedBody;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an idle connection is pooled. It is shorter than the timeout of any common server (Node.js: 5 s), so that a request
 /// is rarely sent on a connection that the server is closing.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(4);
 const MAX_IDLE_PER_ENDPOINT: usize = 64;
 
+static TLS_FOR_HTTP1: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"http/1.1"));
+static TLS_FOR_HTTP2: LazyLock<TlsConnector> = LazyLock::new(|| connector(b"h2"));
+
 /// Idle HTTP/1.1 connections, and one shared HTTP/2 connection per endpoint.
 #[derive(Default)]
 pub struct ConnectionPool {
-    idle: Arc<Mutex<HashMap<SocketAddr, Vec<IdleConnection>>>>,
-    shared: Mutex<HashMap<SocketAddr, http2::SendRequest<SharedBody>>>,
+    idle: Arc<Mutex<HashMap<Target, Vec<IdleConnection>>>>,
+    shared: Mutex<HashMap<Target, http2::SendRequest<SharedBody>>>,
+}
+
+/// An endpoint, and the protocol that it speaks.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct Target {
+    pub address: SocketAddr,
+    pub is_http2: bool,
+    /// The name to ask for in the TLS handshake. `None` without TLS.
+    pub tls: Option<ServerName<'static>>,
+}
+
+/// A connection that is ready for one request.
+pub struct Connection {
+    target: Target,
+    sender: Sender,
+    was_pooled: bool,
+}
+
+enum Sender {
+    Http1(http1::SendRequest<SharedBody>),
+    Http2(http2::SendRequest<SharedBody>),
 }
 
 struct IdleConnection {
@@ -53,65 +77,66 @@ pub struct SendError {
 }
 
 impl ConnectionPool {
+    /// Takes a connection from the pool, or opens one.
+    pub async fn connect(
+        &self,
+        target: Target,
+        timeout: Duration,
+    ) -> Result<Connection, SendError> {
+        let pooled = if target.is_http2 {
+            let shared = self.shared.lock().get(&target).cloned();
+            shared.filter(|it| !it.is_closed()).map(Sender::Http2)
+        } else {
+            self.take(&target).map(Sender::Http1)
+        };
+        let was_pooled = pooled.is_some();
+        let sender = match pooled {
+            Some(sender) => sender,
+            // Boxed, because the state of a TLS handshake would enlarge the future of every request.
+            None => match tokio::time::timeout(timeout, Box::pin(open(&target))).await {
+                Ok(opened) => opened.map_err(|error| unsent(&error))?,
+                Err(_) => return Err(unsent(&"connecting timed out")),
+            },
+        };
+        if !was_pooled && let Sender::Http2(sender) = &sender {
+            self.shared.lock().insert(target.clone(), sender.clone());
+        }
+        Ok(Connection {
+            target,
+            sender,
+            was_pooled,
+        })
+    }
+
     pub async fn send(
         &self,
-        address: SocketAddr,
-        is_h2c: bool,
+        connection: Connection,
         request: Request<SharedBody>,
     ) -> Result<Response<Incoming>, SendError> {
-        if is_h2c {
-            return self.send_http2(address, request).await;
-        }
-        let pooled = self.take(address);
-        let was_pooled = pooled.is_some();
-        let mut sender = match pooled {
-            Some(sender) => sender,
-            None => connect(address).await?,
-        };
-        let sent = sender.try_send_request(request).await;
-        let response = sent.map_err(|error| send_error(&error, was_pooled))?;
-        self.release(address, sender);
-        Ok(response)
-    }
-
-    async fn send_http2(
-        &self,
-        address: SocketAddr,
-        request: Request<SharedBody>,
-    ) -> Result<Response<Incoming>, SendError> {
-        let pooled = self
-            .shared
-            .lock()
-            .get(&address)
-            .cloned()
-            .filter(|sender| !sender.is_closed());
-        let was_pooled = pooled.is_some();
-        let mut sender = match pooled {
-            Some(sender) => sender,
-            None => {
-                let sender = connect_http2(address).await?;
-                self.shared.lock().insert(address, sender.clone());
-                sender
+        let sent = match connection.sender {
+            Sender::Http2(mut sender) => sender.try_send_request(request).await,
+            Sender::Http1(mut sender) => {
+                let sent = sender.try_send_request(request).await;
+                sent.inspect(|_| self.release(connection.target, sender))
             }
         };
-        let sent = sender.try_send_request(request).await;
-        sent.map_err(|error| send_error(&error, was_pooled))
+        sent.map_err(|error| send_error(&error, connection.was_pooled))
     }
 
-    fn take(&self, address: SocketAddr) -> Option<http1::SendRequest<SharedBody>> {
+    fn take(&self, target: &Target) -> Option<http1::SendRequest<SharedBody>> {
         let mut idle = self.idle.lock();
-        let list = idle.get_mut(&address)?;
+        let list = idle.get_mut(target)?;
         while let Some(IdleConnection { sender, until }) = list.pop() {
             if sender.is_ready() && until > Instant::now() {
                 return Some(sender);
             }
         }
-        idle.remove(&address);
+        idle.remove(target);
         None
     }
 
     /// Pools a connection once its response has been read completely, and closes it after `IDLE_TIMEOUT`.
-    fn release(&self, address: SocketAddr, mut sender: http1::SendRequest<SharedBody>) {
+    fn release(&self, target: Target, mut sender: http1::SendRequest<SharedBody>) {
         let idle = Arc::clone(&self.idle);
         spawn(TaskKind::Connection, async move {
             if sender.ready().await.is_err() {
@@ -120,7 +145,7 @@ impl ConnectionPool {
             let until = Instant::now() + IDLE_TIMEOUT;
             {
                 let mut idle = idle.lock();
-                let list = idle.entry(address).or_default();
+                let list = idle.entry(target.clone()).or_default();
                 if list.len() >= MAX_IDLE_PER_ENDPOINT {
                     return;
                 }
@@ -128,11 +153,11 @@ impl ConnectionPool {
             }
             tokio::time::sleep_until(until).await;
             let mut idle = idle.lock();
-            if let Some(list) = idle.get_mut(&address) {
+            if let Some(list) = idle.get_mut(&target) {
                 let now = Instant::now();
                 list.retain(|pooled| pooled.until > now);
                 if list.is_empty() {
-                    idle.remove(&address);
+                    idle.remove(&target);
                 }
             }
         });
@@ -143,46 +168,59 @@ impl ConnectionPool {
         let current = backends.addresses();
         self.idle
             .lock()
-            .retain(|address, _| current.contains(address));
+            .retain(|target, _| current.contains(&target.address));
         self.shared
             .lock()
-            .retain(|address, _| current.contains(address));
+            .retain(|target, _| current.contains(&target.address));
     }
 }
 
-async fn dial(address: SocketAddr) -> Result<TokioIo<TcpStream>, SendError> {
-    let connected = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = match connected {
-        Ok(Ok(stream)) => stream,
-        Ok(Err(error)) => return Err(unsent(&error)),
-        Err(_) => return Err(unsent(&"connecting timed out")),
+/// Like ingress-nginx, the proxy does not verify certificates: those of pods are usually self-signed.
+fn connector(protocol: &[u8]) -> TlsConnector {
+    let mut config = insecure_client_config().expect("ring supports TLS 1.2 and 1.3");
+    config.alpn_protocols = vec![protocol.to_vec()];
+    TlsConnector::from(Arc::new(config))
+}
+
+async fn open(target: &Target) -> io::Result<Sender> {
+    let stream = TcpStream::connect(target.address).await?;
+    stream.set_nodelay(true)?;
+    let Some(name) = target.tls.clone() else {
+        return handshake(stream, target).await.map_err(io::Error::other);
     };
-    stream.set_nodelay(true).map_err(|error| unsent(&error))?;
-    Ok(TokioIo::new(stream))
+    let connector = if target.is_http2 {
+        &TLS_FOR_HTTP2
+    } else {
+        &TLS_FOR_HTTP1
+    };
+    let stream = connector.connect(name, stream).await?;
+    handshake(stream, target).await.map_err(io::Error::other)
 }
 
-async fn connect(address: SocketAddr) -> Result<http1::SendRequest<SharedBody>, SendError> {
-    let stream = dial(address).await?;
-    let handshake = http1::handshake(stream).await;
-    let (sender, connection) = handshake.map_err(|error| unsent(&error))?;
-    spawn(TaskKind::Connection, async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(%address, %error, "connection to a pod ended");
-        }
-    });
-    Ok(sender)
+async fn handshake<S>(stream: S, target: &Target) -> hyper::Result<Sender>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let stream = TokioIo::new(stream);
+    if target.is_http2 {
+        let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
+        drive(connection, target.address);
+        return Ok(Sender::Http2(sender));
+    }
+    let (sender, connection) = http1::handshake(stream).await?;
+    drive(connection.with_upgrades(), target.address);
+    Ok(Sender::Http1(sender))
 }
 
-async fn connect_http2(address: SocketAddr) -> Result<http2::SendRequest<SharedBody>, SendError> {
-    let stream = dial(address).await?;
-    let handshake = http2::handshake(TokioExecutor::new(), stream).await;
-    let (sender, connection) = handshake.map_err(|error| unsent(&error))?;
+fn drive(
+    connection: impl Future<Output = hyper::Result<()>> + Send + 'static,
+    address: SocketAddr,
+) {
     spawn(TaskKind::Connection, async move {
         if let Err(error) = connection.await {
             tracing::debug!(%address, %error, "connection to a pod ended");
         }
     });
-    Ok(sender)
 }
 
 fn unsent(reason: &dyn std::fmt::Display) -> SendError {
@@ -199,46 +237,5 @@ fn send_error(error: &TrySendError<Request<SharedBody>>, was_pooled: bool) -> Se
         // hyper returns the request only if it has not started to send it.
         is_unsent: error.message().is_some(),
         was_pooled,
-    }
-}
-
-/// A request body that can be passed to several attempts, as long as none of them has read from it.
-#[derive(Clone)]
-pub struct SharedBody {
-    body: Arc<Mutex<Incoming>>,
-    is_read: Arc<AtomicBool>,
-}
-
-impl SharedBody {
-    pub fn new(body: Incoming) -> Self {
-        Self {
-            body: Arc::new(Mutex::new(body)),
-            is_read: Arc::default(),
-        }
-    }
-
-    pub fn is_unread(&self) -> bool {
-        !self.is_read.load(Ordering::Relaxed)
-    }
-}
-
-impl Body for SharedBody {
-    type Data = Bytes;
-    type Error = hyper::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, hyper::Error>>> {
-        self.is_read.store(true, Ordering::Relaxed);
-        Pin::new(&mut *self.body.lock()).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.lock().is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.lock().size_hint()
     }
 }

@@ -1,5 +1,7 @@
 //! Sends requests through a proxy to HTTP servers in the test process.
 
+mod annotations;
+
 use std::convert::Infallible;
 use std::net::SocketAddr;
 
@@ -114,8 +116,8 @@ async fn proxy(services: Vec<(&str, Vec<SocketAddr>, bool)>) -> (Proxy, SocketAd
         ..Rule::default()
     });
     let routes = Routes {
-        created: String::new(),
         rules: rules.collect(),
+        ..Routes::default()
     };
     proxy.set_routes(Table::new([("d/x", &routes)]));
     let mut backends = Backends::default();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use kontiki_routes::{Certificate, HostMap};
 use parking_lot::Mutex;
 use rustls::ServerConfig;
@@ -17,6 +17,7 @@ use rustls::sign::CertifiedKey;
 #[derive(Default)]
 pub struct Certificates {
     by_host: ArcSwap<HostMap<Arc<CertifiedKey>>>,
+    default: ArcSwapOption<CertifiedKey>,
     /// The parsed certificates with their sources, by Secret.
     by_secret: Mutex<BTreeMap<String, (Certificate, Arc<CertifiedKey>)>>,
 }
@@ -33,7 +34,10 @@ impl Certificates {
             };
             let key = match old_key {
                 Some(key) if old.as_ref().is_some_and(is_unchanged) => Some(key),
-                old_key => match parse(&certificate) {
+                old_key => match parse(
+                    certificate.chain_pem.as_bytes(),
+                    certificate.key_pem.as_bytes(),
+                ) {
                     Ok(key) => Some(Arc::new(key)),
                     Err(error) => {
                         let kept = old_key.is_some();
@@ -56,6 +60,24 @@ impl Certificates {
         }
         self.by_host.store(Arc::new(by_host));
     }
+
+    pub fn set_default(&self, chain_pem: &[u8], key_pem: &[u8]) -> Result<(), CertificateError> {
+        self.default
+            .store(Some(Arc::new(parse(chain_pem, key_pem)?)));
+        Ok(())
+    }
+
+    /// The certificate for a lower-case host name, which is empty if the client has named none.
+    pub fn find(&self, host: &str) -> Option<Arc<CertifiedKey>> {
+        let found = self.by_host.load().find(host).next().cloned();
+        found.or_else(|| self.default.load_full())
+    }
+
+    /// Whether a certificate names a host, as opposed to serving all hosts.
+    pub fn has_specific(&self, host: &str) -> bool {
+        let by_host = self.by_host.load();
+        by_host.find(host).count() > by_host.find("").count()
+    }
 }
 
 impl std::fmt::Debug for Certificates {
@@ -65,35 +87,40 @@ impl std::fmt::Debug for Certificates {
 }
 
 impl ResolvesServerCert for Certificates {
-    /// Returning `None` aborts the handshake, so a client that asks for an unknown host sees no certificate at all.
+    /// Returning `None` aborts the handshake, so without a default certificate, a client that asks for an unknown host
+    /// sees none at all.
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let name = hello.server_name().unwrap_or_default().to_ascii_lowercase();
-        self.by_host.load().find(&name).next().cloned()
+        self.find(&name)
     }
 }
 
-/// The reason why a Secret's certificate cannot be used.
+/// The reason why a certificate cannot be used.
 #[derive(Debug, thiserror::Error)]
-enum Error {
-    #[error("failed to parse tls.crt: {0}")]
+pub enum CertificateError {
+    #[error("failed to parse the certificate: {0}")]
     Chain(#[source] pem::Error),
-    #[error("tls.crt contains no certificate")]
+    #[error("found no certificate in PEM format")]
     EmptyChain,
-    #[error("failed to parse tls.key: {0}")]
+    #[error("failed to parse the key: {0}")]
     Key(#[source] pem::Error),
-    #[error("tls.key is unsupported or does not match tls.crt: {0}")]
+    #[error("the key is unsupported or does not match the certificate: {0}")]
     KeyPair(#[source] rustls::Error),
 }
 
-fn parse(certificate: &Certificate) -> Result<CertifiedKey, Error> {
-    let chain: Vec<_> = CertificateDer::pem_slice_iter(certificate.chain_pem.as_bytes())
+fn parse(chain_pem: &[u8], key_pem: &[u8]) -> Result<CertifiedKey, CertificateError> {
+    let chain: Vec<_> = CertificateDer::pem_slice_iter(without_bom(chain_pem))
         .collect::<Result<_, _>>()
-        .map_err(Error::Chain)?;
+        .map_err(CertificateError::Chain)?;
     if chain.is_empty() {
-        return Err(Error::EmptyChain);
+        return Err(CertificateError::EmptyChain);
     }
-    let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes()).map_err(Error::Key)?;
-    CertifiedKey::from_der(chain, key, &provider()).map_err(Error::KeyPair)
+    let key = PrivateKeyDer::from_pem_slice(without_bom(key_pem)).map_err(CertificateError::Key)?;
+    CertifiedKey::from_der(chain, key, &provider()).map_err(CertificateError::KeyPair)
+}
+
+fn without_bom(text: &[u8]) -> &[u8] {
+    text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text)
 }
 
 fn provider() -> CryptoProvider {

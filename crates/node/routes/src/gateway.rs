@@ -6,6 +6,7 @@
 
 mod duration;
 mod listener;
+mod problems;
 mod route;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,7 @@ pub use kontiki_base::resources::{
     GATEWAY_CLASSES as CLASSES, GATEWAYS, HTTP_ROUTES, REFERENCE_GRANTS as GRANTS,
 };
 pub use listener::{ListenerState, listeners, routes_of_gateway};
+pub use problems::{gateway_problems, route_problems};
 pub use route::{EvaluatedRoute, ParentStatus, evaluate};
 pub use types::{
     Gateway, GatewayClass, GatewayListener, GatewaySpec, HttpRoute, HttpRouteSpec, ObjectRef,

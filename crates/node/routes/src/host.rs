@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use serde::{Deserialize, Serialize};
 
 /// A hostname pattern of a rule or certificate. Names are in lower case and have no port.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Host {
     Any,
@@ -48,7 +48,8 @@ impl Host {
         }
     }
 
-    fn covers(&self, name: &str) -> bool {
+    /// Whether the pattern matches a lower-case name.
+    pub fn covers(&self, name: &str) -> bool {
         match self {
             Self::Any => true,
             Self::Exact(exact) => exact == name,

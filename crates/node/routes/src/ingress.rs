@@ -1,14 +1,44 @@
-//! Translates Ingresses into routes.
+//! Translates Ingresses into routes, and finds what they ask for and do not get.
+//!
+//! The dispatcher, the controller that records events and the admission plugin that returns warnings all call `translate`, so
+//! what users are told is what the proxies do. An Ingress that asks for a restriction that cannot be enforced is *closed*: it
+//! keeps its hosts and paths, so that no other rule gets its requests, and the proxies answer them with 503.
 
-use k8s_openapi::api::networking::v1::{Ingress, IngressBackend, IngressClass};
+mod access;
+mod annotations;
+mod foreign;
+mod nginx;
+mod references;
+mod syntax;
+#[cfg(test)]
+pub(crate) mod tests;
 
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::networking::v1::{
+    HTTPIngressPath, Ingress, IngressBackend, IngressClass, IngressRule,
+};
+
+pub use self::access::auth_secret;
+use self::annotations::Annotations;
+use self::foreign::Ports;
+pub use self::references::{problems, services};
+use crate::policy::Policy;
 use crate::rule::created;
-use crate::{Backend, Host, Listener, Match, PathMatch, Port, Routes, Rule};
+use crate::{
+    AnnotatedRules, Backend, Host, Listener, Match, PathMatch, Port, Problem, ProblemKind, Routes,
+    Rule,
+};
 
 /// The controller of the built-in IngressClass.
 pub const CONTROLLER: &str = "kontiki.io/ingress";
 /// The name of that class.
 pub const CLASS: &str = "kontiki";
+/// The classes that are served as long as no IngressClass has their name. Kontiki does not create these IngressClasses: that
+/// would make the installation of their own controllers fail, and older replicas would serve them without their annotations.
+const ADOPTED_CLASSES: [&str; 2] = [NGINX_CLASS, "traefik"];
+const NGINX_CLASS: &str = "nginx";
 /// The deprecated predecessor of `spec.ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
@@ -20,57 +50,176 @@ pub fn class_of(ingress: &Ingress) -> Option<&str> {
     field.or(annotation.map(String::as_str))
 }
 
-/// Whether Kontiki implements the class.
-pub fn is_implemented(class: &IngressClass) -> bool {
-    let spec = class.spec.as_ref();
-    spec.and_then(|spec| spec.controller.as_deref()) == Some(CONTROLLER)
+/// Looks up the objects that Ingresses refer to.
+pub trait Resolver {
+    fn ingress_class(&self, name: &str) -> Option<Arc<IngressClass>>;
+    fn secret(&self, namespace: &str, name: &str) -> Option<Arc<Secret>>;
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>>;
 }
 
-/// Translates an Ingress. Its hosts are served on both ports, although port 443 only works for hosts with a certificate.
-pub fn routes(ingress: &Ingress) -> Routes {
-    let meta = &ingress.metadata;
-    let namespace = meta.namespace.as_deref().unwrap_or_default();
-    let mut routes = Routes {
-        created: created(meta),
-        rules: Vec::new(),
+/// The reason why Kontiki serves an Ingress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Claim {
+    /// Its IngressClass names Kontiki's controller.
+    Own,
+    /// Its class is `nginx` or `traefik`, and no IngressClass has that name.
+    Adopted,
+}
+
+/// `None` if Kontiki does not serve the Ingress.
+pub fn claim(ingress: &Ingress, resolver: &dyn Resolver) -> Option<Claim> {
+    let name = class_of(ingress)?;
+    let Some(class) = resolver.ingress_class(name) else {
+        return ADOPTED_CLASSES.contains(&name).then_some(Claim::Adopted);
     };
-    let Some(spec) = &ingress.spec else {
-        return routes;
+    let controller = class.spec.as_ref()?.controller.as_deref();
+    (controller == Some(CONTROLLER)).then_some(Claim::Own)
+}
+
+/// The result of translating an Ingress.
+#[derive(Debug)]
+pub struct Translation {
+    pub routes: Routes,
+    /// The problems of its annotations and paths.
+    pub problems: Vec<Problem>,
+}
+
+/// Translates an Ingress. Its hosts are served on both ports, although port 443 only works for hosts with a certificate. The
+/// only object that is looked up is the Secret that `auth_secret` names.
+pub fn translate(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Translation {
+    let mut annotations = Annotations::new(ingress);
+    let is_nginx = !annotations.is_empty() || class_of(ingress) == Some(NGINX_CLASS);
+    let ports = foreign::review(ingress, &mut annotations.problems);
+    let mut policy = Policy {
+        name: format!("{}/{}", namespace(ingress), name(ingress)),
+        ..Policy::default()
     };
-    let mut default_listeners = Vec::new();
-    for rule in spec.rules.iter().flatten() {
-        let host = Host::from_ingress(rule.host.as_deref().unwrap_or_default());
-        for path in rule.http.iter().flat_map(|http| &http.paths) {
-            let text = path.path.as_deref().unwrap_or_default();
-            let path_match = match path.path_type.as_str() {
-                "Exact" => PathMatch::Exact(text.to_owned()),
-                // `ImplementationSpecific` is treated as `Prefix`.
-                _ => PathMatch::prefix(text),
-            };
-            routes.rules.push(Rule {
-                listeners: listeners(&host),
-                matches: vec![Match {
-                    path: path_match,
-                    method: None,
-                    headers: Vec::new(),
-                    query: Vec::new(),
-                }],
-                backends: vec![backend(namespace, &path.backend)],
-                ..Rule::default()
-            });
+    let plain = rules(ingress, plain_path);
+    let mut rules = if is_nginx {
+        nginx::translate(ingress, resolver, &mut annotations, &mut policy)
+    } else {
+        report_literal_patterns(ingress, &mut annotations.problems);
+        plain.clone()
+    };
+    let mut problems = annotations.finish();
+    problems.sort_by_key(|problem| problem.kind);
+    policy.is_closed = problems.iter().any(|it| it.kind == ProblemKind::Closed);
+    if !policy.is_closed && ports != Ports::BOTH {
+        for rule in &mut rules {
+            rule.listeners.retain(|it| ports.contains(it.secure));
         }
+    }
+    let mut routes = Routes {
+        created: created(&ingress.metadata),
+        ..Routes::default()
+    };
+    if is_nginx || policy.is_closed || claim == Claim::Adopted {
+        routes.rules = rules_for_old_agents(plain, claim, &policy);
+        routes.annotated = Some(AnnotatedRules { policy, rules });
+    } else {
+        routes.rules = rules;
+    }
+    Translation { routes, problems }
+}
+
+/// The rules for agents that know no policies. They never served the adopted classes, and must not begin to: even an open
+/// Ingress may lead to paths that another one protects. Without backends, a rule fails its requests.
+fn rules_for_old_agents(mut rules: Vec<Rule>, claim: Claim, policy: &Policy) -> Vec<Rule> {
+    if claim == Claim::Adopted {
+        return Vec::new();
+    }
+    if policy.restricts_access() {
+        rules.iter_mut().for_each(|rule| rule.backends.clear());
+    }
+    rules
+}
+
+/// Whether a rule's path is where ACME clients such as cert-manager answer challenges.
+pub(crate) fn is_acme_challenge(path: &str) -> bool {
+    path.starts_with("/.well-known/acme-challenge")
+}
+
+fn namespace(ingress: &Ingress) -> &str {
+    ingress.metadata.namespace.as_deref().unwrap_or_default()
+}
+
+fn name(ingress: &Ingress) -> &str {
+    ingress.metadata.name.as_deref().unwrap_or_default()
+}
+
+fn spec_rules(ingress: &Ingress) -> impl Iterator<Item = &IngressRule> {
+    ingress.spec.iter().flat_map(|it| it.rules.iter().flatten())
+}
+
+fn paths(rule: &IngressRule) -> impl Iterator<Item = &HTTPIngressPath> {
+    rule.http.iter().flat_map(|http| &http.paths)
+}
+
+fn host(rule: &IngressRule) -> Host {
+    Host::from_ingress(rule.host.as_deref().unwrap_or_default())
+}
+
+fn default_backend(ingress: &Ingress) -> Option<&IngressBackend> {
+    ingress.spec.as_ref()?.default_backend.as_ref()
+}
+
+/// `ImplementationSpecific` is treated as `Prefix`.
+fn plain_path(path: &HTTPIngressPath) -> PathMatch {
+    let text = path.path.as_deref().unwrap_or_default();
+    match path.path_type.as_str() {
+        "Exact" => PathMatch::Exact(text.to_owned()),
+        _ => PathMatch::prefix(text),
+    }
+}
+
+fn report_literal_patterns(ingress: &Ingress, problems: &mut Vec<Problem>) {
+    let paths = spec_rules(ingress).flat_map(paths);
+    let texts = paths.filter_map(|path| path.path.as_deref());
+    for text in texts.filter(|text| text.contains(['*', '|', '^', '\\'])) {
+        problems.push(Problem::ignored(format!(
+            "the path {} is matched literally; for a regular expression, set {}use-regex to \"true\"",
+            crate::problem::quote(text),
+            annotations::PREFIX,
+        )));
+    }
+}
+
+/// One rule for each path, and one for the default backend.
+fn rules(ingress: &Ingress, mut to_match: impl FnMut(&HTTPIngressPath) -> PathMatch) -> Vec<Rule> {
+    let mut rules = Vec::new();
+    let mut default_listeners = Vec::new();
+    for rule in spec_rules(ingress) {
+        let host = host(rule);
+        rules.extend(paths(rule).map(|path| Rule {
+            backends: vec![backend(namespace(ingress), &path.backend)],
+            ..path_rule(&host, to_match(path))
+        }));
         default_listeners.extend(listeners(&host));
     }
-    if let Some(default) = &spec.default_backend {
+    if let Some(default) = default_backend(ingress) {
         default_listeners.extend(listeners(&Host::Any));
-        routes.rules.push(Rule {
+        rules.push(Rule {
             listeners: default_listeners,
             is_default: true,
-            backends: vec![backend(namespace, default)],
+            backends: vec![backend(namespace(ingress), default)],
             ..Rule::default()
         });
     }
-    routes
+    rules
+}
+
+/// A rule without backends.
+fn path_rule(host: &Host, path: PathMatch) -> Rule {
+    Rule {
+        listeners: listeners(host),
+        matches: vec![Match {
+            path,
+            method: None,
+            headers: Vec::new(),
+            query: Vec::new(),
+        }],
+        ..Rule::default()
+    }
 }
 
 /// The TLS Secrets of an Ingress, each with its hosts.

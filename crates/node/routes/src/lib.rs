@@ -8,14 +8,20 @@
 pub mod definitions;
 pub mod gateway;
 mod host;
+pub mod htpasswd;
 pub mod ingress;
+mod path;
+pub mod policy;
+mod problem;
 mod rule;
 mod table;
+pub mod template;
 
 pub use host::{Host, HostMap};
+pub use problem::{Problem, ProblemKind};
 pub use rule::{
-    Backend, Certificate, Filter, Header, HeaderFilter, Listener, Match, PathChange, PathMatch,
-    Port, RedirectFilter, RewriteFilter, Routes, Rule, created,
+    AnnotatedRules, Backend, Certificate, Filter, Header, HeaderFilter, Listener, Match,
+    PathChange, PathMatch, Port, RedirectFilter, RewriteFilter, Routes, Rule, created,
 };
 pub use table::{MatchedRule, Table};
 

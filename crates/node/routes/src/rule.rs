@@ -6,6 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Serialize};
 
 use crate::Host;
+use crate::policy::Policy;
 
 /// The rules of one Ingress or HTTPRoute.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -15,6 +16,33 @@ pub struct Routes {
     pub created: String,
     /// In the object's order.
     pub rules: Vec<Rule>,
+    /// Replaces `rules` if it is set. Agents that predate annotations ignore this field, so `rules` then contains only what is
+    /// safe to serve without the policy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub annotated: Option<AnnotatedRules>,
+}
+
+/// The rules of an Ingress, with the policy that its annotations ask for.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct AnnotatedRules {
+    pub policy: Policy,
+    pub rules: Vec<Rule>,
+}
+
+impl Routes {
+    /// The rules that this version serves.
+    pub fn effective_rules(&self) -> &[Rule] {
+        self.annotated.as_ref().map_or(&self.rules, |it| &it.rules)
+    }
+
+    /// All Service ports to which requests may be sent, including that of an authentication service.
+    pub fn backends(&self) -> impl Iterator<Item = &Backend> {
+        let policy = self.annotated.as_ref().map(|it| &it.policy);
+        let auth = policy.and_then(|policy| policy.external_auth.as_ref()?.service.as_ref());
+        let rules = self.effective_rules().iter();
+        rules.flat_map(|rule| &rule.backends).chain(auth)
+    }
 }
 
 /// An object's creation time as a string that sorts chronologically.
@@ -39,7 +67,7 @@ pub struct Rule {
     pub backends: Vec<Backend>,
     /// Whether a missing Service results in status 500, as the Gateway API requires, instead of 503.
     pub is_missing_500: bool,
-    /// The timeout for the response headers, or 0 for the proxy's default.
+    /// The timeout for the response headers, counted from the start of the request, or 0 for none.
     pub timeout_ms: u64,
 }
 
@@ -69,12 +97,23 @@ pub enum PathMatch {
     Exact(String),
     /// Matches whole path segments. It has no trailing slash, so the empty prefix matches every path.
     Prefix(String),
+    /// Matches any path that starts with the text, like a `location` of nginx. Only in `AnnotatedRules`.
+    StartsWith(String),
+    /// A case-insensitive regular expression that is anchored at the start. Only in `AnnotatedRules`.
+    Regex(String),
 }
 
 impl PathMatch {
     /// Creates a prefix match, ignoring trailing slashes.
     pub fn prefix(text: &str) -> Self {
         Self::Prefix(text.trim_end_matches('/').to_owned())
+    }
+
+    /// The path, prefix or expression.
+    pub fn text(&self) -> &str {
+        let (Self::Exact(text) | Self::Prefix(text) | Self::StartsWith(text) | Self::Regex(text)) =
+            self;
+        text
     }
 }
 

@@ -3,7 +3,9 @@
 //! A request goes to the most specific listener for its host, and there to the most specific route hostname with a matching
 //! rule. Rules are ranked as the Gateway API specifies, which also satisfies Ingress: exact path, longest prefix, method,
 //! most headers, most query parameters, oldest object, object name, and position in the object. Default backends get the
-//! requests that match no rule.
+//! requests that match no rule. A regular expression ranks like a prefix of its length, as in ingress-nginx.
+//!
+//! Rules with a policy are compared with the normalized path, as nginx does, and all others with the path as it was sent.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -11,6 +13,9 @@ use std::sync::Arc;
 use http::request::Parts;
 use percent_encoding::percent_decode_str;
 
+use crate::ingress::is_acme_challenge;
+use crate::path::{self, Case, Pattern};
+use crate::policy::Policy;
 use crate::{Header, HostMap, Match, PathMatch, Routes, Rule};
 
 /// Rules by port and host.
@@ -18,6 +23,8 @@ use crate::{Header, HostMap, Match, PathMatch, Routes, Rule};
 pub struct Table {
     plain: Listeners,
     secure: Listeners,
+    has_policies: bool,
+    has_restrictions: bool,
 }
 
 type Listeners = HostMap<HostMap<Vec<Candidate>>>;
@@ -27,6 +34,9 @@ struct Candidate {
     rule: Arc<Rule>,
     /// Index into `rule.matches`. `None` if that is empty.
     match_idx: Option<usize>,
+    /// The path of that match.
+    pattern: Option<Arc<Pattern>>,
+    policy: Option<Arc<Policy>>,
     rank: Arc<Rank>,
 }
 
@@ -49,6 +59,16 @@ pub struct MatchedRule {
     pub rule: Arc<Rule>,
     /// The length of the matched path prefix.
     pub prefix_bytes: usize,
+    pub policy: Option<Arc<Policy>>,
+    /// The policies of other rules, whose restrictions the request must satisfy too, because a pod might take its path for
+    /// one of theirs.
+    pub guards: Vec<Arc<Policy>>,
+    /// The decoded groups of the rule's regular expression, from `$0` on, if the policy rewrites this rule's paths.
+    pub captures: Option<Vec<Vec<u8>>>,
+    /// Whether the rule is for ACME's HTTP-01 challenges, which need neither credentials nor HTTPS.
+    pub is_acme_challenge: bool,
+    /// Whether the normalized path is `/`. Only set for rules with a policy.
+    pub is_root: bool,
 }
 
 impl Table {
@@ -57,8 +77,12 @@ impl Table {
         let mut table = Self::default();
         for (name, routes) in all {
             let (name, created) = (Arc::from(name), Arc::from(routes.created.as_str()));
-            for (rule_idx, rule) in routes.rules.iter().enumerate() {
-                table.add(&name, &created, rule_idx, rule);
+            let policy = routes.annotated.as_ref();
+            let policy = policy.map(|annotated| Arc::new(annotated.policy.clone()));
+            table.has_policies |= policy.is_some();
+            table.has_restrictions |= policy.as_ref().is_some_and(|it| it.is_restrictive());
+            for (rule_idx, rule) in routes.effective_rules().iter().enumerate() {
+                table.add(&name, &created, rule_idx, rule, policy.as_ref());
             }
         }
         for listeners in [&mut table.plain, &mut table.secure] {
@@ -69,7 +93,14 @@ impl Table {
         table
     }
 
-    fn add(&mut self, name: &Arc<str>, created: &Arc<str>, rule_idx: usize, rule: &Rule) {
+    fn add(
+        &mut self,
+        name: &Arc<str>,
+        created: &Arc<str>,
+        rule_idx: usize,
+        rule: &Rule,
+        policy: Option<&Arc<Policy>>,
+    ) {
         let shared = Arc::new(rule.clone());
         let indexes: Vec<Option<usize>> = match rule.matches.len() {
             0 => vec![None],
@@ -81,7 +112,7 @@ impl Table {
                 is_default: rule.is_default,
                 path: Reverse(condition.map_or((false, 0), |it| match &it.path {
                     PathMatch::Exact(path) => (true, path.len()),
-                    PathMatch::Prefix(path) => (false, path.len()),
+                    other => (false, other.text().trim_end_matches('/').len()),
                 })),
                 method: Reverse(condition.is_some_and(|it| it.method.is_some())),
                 n_headers: Reverse(condition.map_or(0, |it| it.headers.len())),
@@ -93,6 +124,8 @@ impl Table {
             Candidate {
                 rule: Arc::clone(&shared),
                 match_idx,
+                pattern: condition.map(|it| Arc::new(Pattern::new(&it.path))),
+                policy: policy.cloned(),
                 rank: Arc::new(rank),
             }
         });
@@ -124,47 +157,142 @@ impl Table {
     /// Finds the rule for a request. `host` must be in lower case and have no port. `secure` selects port 443 instead of 80.
     pub fn find(&self, secure: bool, host: &str, request: &Parts) -> Option<MatchedRule> {
         let port = if secure { &self.secure } else { &self.plain };
-        let matched = port
-            .find(host)
-            .next()
-            .into_iter()
-            .flat_map(|hosts| hosts.find(host).flatten())
-            .find_map(|candidate| candidate.matched(request));
-        let global_default = || {
-            let hosts = port.find("").flat_map(|hosts| hosts.find(host).flatten());
-            let mut defaults = hosts.filter(|candidate| candidate.rule.is_default);
-            defaults.find_map(|candidate| candidate.matched(request))
+        let sent = request.uri.path();
+        let normalized = if self.has_policies {
+            path::normalize(sent)
+        } else {
+            Vec::new()
         };
-        matched.or_else(global_default)
-    }
-}
-
-impl Candidate {
-    fn matched(&self, request: &Parts) -> Option<MatchedRule> {
-        let prefix_bytes = match self.match_idx {
-            None => 0,
-            Some(idx) => prefix_bytes(&self.rule.matches[idx], request)?,
+        let found = candidates(port, host).find(|candidate| {
+            let is_path_match = if candidate.policy.is_some() {
+                candidate.matches_decoded(&normalized, Case::Sensitive)
+            } else {
+                candidate.path().is_none_or(|it| matches_sent(it, sent))
+            };
+            is_path_match && candidate.matches_conditions(request)
+        })?;
+        let guards = if self.has_restrictions {
+            guards(port, host, request, found)
+        } else {
+            Vec::new()
         };
         Some(MatchedRule {
-            rule: Arc::clone(&self.rule),
-            prefix_bytes,
+            rule: Arc::clone(&found.rule),
+            prefix_bytes: found.path().map_or(0, |path| path.text().len()),
+            policy: found.policy.clone(),
+            guards,
+            captures: found.captures(&normalized),
+            is_acme_challenge: found.is_acme_challenge(),
+            is_root: normalized == b"/",
         })
     }
 }
 
-/// The length of the matched part of the path, or `None` if the request does not match.
-fn prefix_bytes(expected: &Match, request: &Parts) -> Option<usize> {
-    let path = request.uri.path();
-    let n_bytes = match &expected.path {
-        PathMatch::Exact(exact) => (exact == path).then_some(exact.len()),
+/// The candidates for a host in the order of their precedence: those of its listener, then the default backends for all hosts.
+fn candidates<'a>(port: &'a Listeners, host: &'a str) -> impl Iterator<Item = &'a Candidate> {
+    let for_host = move |hosts: &'a HostMap<Vec<Candidate>>| hosts.find(host).flatten();
+    let defaults = port.find("").flat_map(for_host);
+    let own = port.find(host).take(1).flat_map(for_host);
+    own.chain(defaults.filter(|candidate| candidate.rule.is_default))
+}
+
+/// The restrictive policies that `found` would let a request evade. With an open `/` and a protected `/admin` in front of one
+/// application, `/Admin` and `/admin;x` match the first, although many servers answer them with the second.
+fn guards(port: &Listeners, host: &str, request: &Parts, found: &Candidate) -> Vec<Arc<Policy>> {
+    let mut guards: Vec<Arc<Policy>> = Vec::new();
+    if !candidates(port, host).any(|it| it.restrictive_policy().is_some()) {
+        return guards;
+    }
+    let readings = path::readings(request.uri.path());
+    let lookups = readings
+        .iter()
+        .flat_map(|path| [(path, Case::Sensitive), (path, Case::Insensitive)]);
+    let by_path = lookups.filter_map(|(path, case)| {
+        candidates(port, host)
+            .find(|it| it.matches_decoded(path, case) && it.matches_conditions(request))
+    });
+    let by_path = by_path.filter(|it| !it.is_acme_challenge() && !it.differs_in_case_from(found));
+    let by_host = candidates(port, host).filter(|it| {
+        let closes_host = it.policy.as_ref().is_some_and(|it| it.closes_hosts);
+        closes_host && !it.rule.is_default && found.policy.is_some()
+    });
+    let enforced = found.policy.as_ref().filter(|_| !found.is_acme_challenge());
+    for policy in by_path
+        .chain(by_host)
+        .filter_map(Candidate::restrictive_policy)
+    {
+        if !guards
+            .iter()
+            .chain(enforced)
+            .any(|it| Arc::ptr_eq(it, policy))
+        {
+            guards.push(Arc::clone(policy));
+        }
+    }
+    guards
+}
+
+impl Candidate {
+    fn condition(&self) -> Option<&Match> {
+        self.match_idx.map(|idx| &self.rule.matches[idx])
+    }
+
+    fn path(&self) -> Option<&PathMatch> {
+        self.condition().map(|condition| &condition.path)
+    }
+
+    fn matches_decoded(&self, path: &[u8], case: Case) -> bool {
+        let pattern = self.pattern.as_ref();
+        pattern.is_none_or(|pattern| pattern.matches(path, case))
+    }
+
+    fn matches_conditions(&self, request: &Parts) -> bool {
+        let condition = self.condition();
+        condition.is_none_or(|expected| conditions_match(expected, request))
+    }
+
+    fn restrictive_policy(&self) -> Option<&Arc<Policy>> {
+        self.policy.as_ref().filter(|it| it.is_restrictive())
+    }
+
+    fn is_acme_challenge(&self) -> bool {
+        self.path().is_some_and(|path| {
+            !matches!(path, PathMatch::Regex(_)) && is_acme_challenge(path.text())
+        })
+    }
+
+    /// Whether the two paths differ in case alone, which shows that their application tells them apart.
+    fn differs_in_case_from(&self, other: &Self) -> bool {
+        self.path().zip(other.path()).is_some_and(|(one, two)| {
+            one.text() != two.text() && one.text().eq_ignore_ascii_case(two.text())
+        })
+    }
+
+    fn captures(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let target = self.policy.as_ref()?.rewrite_target.as_deref()?;
+        if self.path()?.text() == target {
+            return None;
+        }
+        self.pattern.as_ref()?.captures(path)
+    }
+}
+
+/// Whether a path matches as the client has spelled it.
+fn matches_sent(expected: &PathMatch, path: &str) -> bool {
+    match expected {
+        PathMatch::Exact(exact) => exact == path,
         PathMatch::Prefix(prefix) => {
             let rest = path.strip_prefix(prefix.as_str());
-            rest.filter(|rest| rest.is_empty() || rest.starts_with('/'))
-                .map(|_| prefix.len())
+            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         }
-    }?;
+        PathMatch::StartsWith(_) | PathMatch::Regex(_) => false,
+    }
+}
+
+/// Whether a request has the expected method, headers and query.
+fn conditions_match(expected: &Match, request: &Parts) -> bool {
     let method = expected.method.as_deref();
-    let is_match = method.is_none_or(|method| method == request.method.as_str())
+    method.is_none_or(|method| method == request.method.as_str())
         && expected
             .headers
             .iter()
@@ -172,8 +300,7 @@ fn prefix_bytes(expected: &Match, request: &Parts) -> Option<usize> {
         && expected
             .query
             .iter()
-            .all(|expected| query_matches(request, expected));
-    is_match.then_some(n_bytes)
+            .all(|expected| query_matches(request, expected))
 }
 
 fn header_matches(request: &Parts, expected: &Header) -> bool {

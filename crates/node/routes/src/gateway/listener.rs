@@ -48,7 +48,14 @@ pub fn listeners<'a>(
         .spec
         .listeners
         .iter()
-        .map(|spec| listener(spec, namespace, resolver))
+        .map(|spec| {
+            let mut state = listener(spec, namespace, resolver);
+            state.rejection = state
+                .rejection
+                .take()
+                .or_else(|| check_client_validation(gateway, spec));
+            state
+        })
         .collect()
 }
 
@@ -113,6 +120,17 @@ fn check_supported(spec: &GatewayListener) -> Option<ConditionReason> {
     }
 }
 
+/// Rejects a listener whose clients must present certificates, because the proxies would admit everyone.
+fn check_client_validation(gateway: &Gateway, spec: &GatewayListener) -> Option<ConditionReason> {
+    let frontend = &gateway.spec.tls["frontend"];
+    let mut per_port = frontend["perPort"].as_array().into_iter().flatten();
+    let for_port = per_port.find(|entry| entry["port"] == spec.port);
+    let settings = for_port.map_or(&frontend["default"], |entry| &entry["tls"]);
+    let is_required = spec.protocol == "HTTPS" && !settings["validation"].is_null();
+    let message = "the validation of client certificates (spec.tls.frontend) is not supported";
+    is_required.then(|| ConditionReason::new("UnsupportedValue", message))
+}
+
 /// Resolves a certificate reference to a Secret's namespace and name, without checking that the Secret exists.
 fn secret(
     reference: &ObjectRef,
@@ -141,6 +159,6 @@ fn secret(
 pub fn routes_of_gateway(gateway: &Gateway) -> Routes {
     Routes {
         created: crate::rule::created(&gateway.metadata),
-        rules: Vec::new(),
+        ..Routes::default()
     }
 }

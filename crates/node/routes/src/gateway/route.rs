@@ -10,6 +10,9 @@ use super::types::{
 use super::{ConditionReason, ObjectResolver, is_reference_allowed};
 use crate::{Backend, Host, Listener, Match, PathMatch, Port, Routes, Rule};
 
+/// Stands for a timeout of zero, with which a route turns off the proxy's default. It is a year.
+const UNLIMITED_MS: u64 = 365 * 24 * 3_600_000;
+
 /// The result of evaluating an HTTPRoute.
 #[derive(Debug)]
 pub struct EvaluatedRoute {
@@ -80,6 +83,7 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRo
     let routes = Routes {
         created: crate::rule::created(&route.metadata),
         rules: rules.filter(|rule| !rule.listeners.is_empty()).collect(),
+        annotated: None,
     };
     EvaluatedRoute { parents, routes }
 }
@@ -230,12 +234,19 @@ fn backend(reference: &BackendRef, target: Result<(String, i32), ConditionReason
     }
 }
 
-/// The shorter of the two timeouts, or 0 for none. A timeout of zero counts as none.
+/// The shorter of the two timeouts, or 0 if the rule sets neither.
 fn timeout_ms(rule: &HttpRouteRule) -> u64 {
     let both = [&rule.timeouts.request, &rule.timeouts.backend_request];
     let timeouts = both
         .into_iter()
         .flatten()
         .filter_map(|text| parse_duration_ms(text));
-    timeouts.filter(|limit_ms| *limit_ms > 0).min().unwrap_or(0)
+    let timeouts = timeouts.map(|limit_ms| {
+        if limit_ms == 0 {
+            UNLIMITED_MS
+        } else {
+            limit_ms
+        }
+    });
+    timeouts.min().unwrap_or(0)
 }

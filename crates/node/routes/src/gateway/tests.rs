@@ -176,3 +176,40 @@ fn http_route_rule_is_translated_for_the_routing_table() {
     };
     assert!(find("www.a.io", "/x/y") && !find("api.a.io", "/x") && !find("www.a.io", "/y"));
 }
+
+#[test]
+fn unsupported_features_of_routes_are_problems() {
+    let problems = |parent: &str, rule: Value| {
+        let route = route(
+            "infra",
+            json!({"parentRefs": [{"name": parent}], "rules": [rule]}),
+        );
+        let problems = route_problems(&route, &FakeResolver::default());
+        Vec::from_iter(problems.into_iter().map(|problem| problem.message))
+    };
+    let mirror = json!({"filters": [{"type": "RequestMirror"}], "retry": {"attempts": 2}});
+    assert_eq!(
+        problems("gate", mirror.clone()),
+        [
+            "Gateway gate does not serve this route: the filter RequestMirror is not supported",
+            "spec.rules[0].retry is not supported and is ignored"
+        ]
+    );
+    assert_eq!(problems("foreign", mirror), [""; 0]);
+    assert_eq!(problems("gate", json!({})), [""; 0]);
+}
+
+#[test]
+fn listener_that_requires_client_certificates_is_not_served() {
+    let resolver = FakeResolver::default();
+    let mut gateway = Gateway::clone(&resolver.gateway("infra", "gate").unwrap());
+    assert!(listeners(&gateway, &resolver)[2].is_served());
+    gateway.spec.tls = json!({"frontend": {"default": {"validation": {"caCertificateRefs": []}}}});
+    let states = listeners(&gateway, &resolver);
+    assert!(states[0].is_served() && !states[2].is_served());
+    let message = &gateway_problems(&gateway, &resolver)[0].message;
+    assert!(
+        message.starts_with("listener team is not served: the validation of client"),
+        "{message}"
+    );
+}

@@ -2,6 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::GROUP;
 use crate::{Filter, Header};
@@ -32,6 +33,11 @@ api_structs! {
     GatewaySpec {
         gateway_class_name: String,
         listeners: Vec<GatewayListener>,
+        /// Not implemented, like the following fields. They are read in order to report that.
+        tls: Value,
+        addresses: Value,
+        allowed_listeners: Value,
+        infrastructure: Value,
     }
     GatewayListener {
         name: String,
@@ -44,6 +50,8 @@ api_structs! {
     }
     ListenerTls {
         certificate_refs: Vec<ObjectRef>,
+        /// Not implemented.
+        options: Value,
     }
     /// Restricts the routes that may attach to a listener.
     AllowedRoutes {
@@ -71,6 +79,9 @@ api_structs! {
         filters: Vec<Filter>,
         backend_refs: Vec<BackendRef>,
         timeouts: Timeouts,
+        /// Not implemented. Like `session_persistence`, it only exists in the experimental CRDs.
+        retry: Value,
+        session_persistence: Value,
     }
     Timeouts {
         /// The timeout of the whole request.

@@ -4,6 +4,7 @@ use k8s_openapi::api::networking::v1::Ingress;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::ingress::tests::FakeResolver;
 use crate::{Filter, Host, Listener, ingress};
 
 /// The routes of an Ingress with paths like `host type path service`; the host `-` means none.
@@ -20,7 +21,7 @@ fn ingress(default: &str, paths: &[&str]) -> Routes {
         spec["defaultBackend"] = json!({"service": {"name": default, "port": {"name": "http"}}});
     }
     let ingress: Ingress = serde_json::from_value(json!({"spec": spec})).unwrap();
-    ingress::routes(&ingress)
+    ingress::translate(&ingress, ingress::Claim::Own, &FakeResolver).routes
 }
 
 fn request(text: &str) -> (String, Parts) {
@@ -151,6 +152,7 @@ fn methods_headers_and_queries_narrow_a_path() {
     let path = edited(&|it| it.path = PathMatch::prefix("/long"));
     let routes = Routes {
         created: String::new(),
+        annotated: None,
         rules: vec![
             rule("*.io", "plain", base.clone()),
             rule("*.io", "query", query),

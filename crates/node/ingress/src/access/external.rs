@@ -1,0 +1,210 @@
+//! External authentication: asks a service about each request, like nginx's `auth_request` in ingress-nginx.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures::future::BoxFuture;
+use http::header::{self, HeaderMap, HeaderName};
+use http::request::Parts;
+use http::uri::{Authority, PathAndQuery};
+use http::{Request, Response, StatusCode};
+use kontiki_routes::MatchedRule;
+use kontiki_routes::policy::{ExternalAuth, is_node_local};
+use rustls::pki_types::ServerName;
+
+use super::{Admission, forbidden};
+use crate::Proxy;
+use crate::balance::Endpoints;
+use crate::body::SharedBody;
+use crate::filters::set_header;
+use crate::forward::{self, Head};
+use crate::response::{Body, redirect_to, respond};
+use crate::upstream::{self, Upstream};
+use crate::variables::Variables;
+
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why a service has given no verdict.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("its URL is invalid")]
+    InvalidUrl,
+    #[error("its URL needs external authentication itself")]
+    Loop,
+    #[error("its Service or port does not exist")]
+    NoService,
+    #[error("its name could not be resolved")]
+    Unresolved,
+    #[error("its name resolves to a loopback or link-local address")]
+    NodeLocal,
+    #[error("it is unreachable")]
+    Unreachable,
+    #[error("it answered with status {0}")]
+    Status(StatusCode),
+}
+
+/// Fails with the response for the client unless the service admits the request.
+pub async fn check(
+    proxy: &Proxy,
+    auth: &ExternalAuth,
+    head: &Head,
+    matched: &MatchedRule,
+    admission: &mut Admission,
+) -> Result<(), Response<Body>> {
+    let failed = |error: Error| {
+        let text = format!("the authentication service failed: {error}");
+        respond(StatusCode::INTERNAL_SERVER_ERROR, &text)
+    };
+    let variables = Variables { head, matched };
+    let (status, headers) = ask(proxy, auth, &variables).await.map_err(failed)?;
+    let (mut refusal, sets_cookies) = match (status, &auth.signin) {
+        _ if status.is_success() => {
+            for name in auth
+                .response_headers
+                .iter()
+                .filter_map(|it| it.parse().ok())
+            {
+                copy_header(&name, &headers, &mut admission.identity);
+            }
+            admission
+                .cookies
+                .extend(headers.get_all(header::SET_COOKIE).iter().cloned());
+            admission.always_set_cookies |= auth.always_set_cookie;
+            return Ok(());
+        }
+        (StatusCode::UNAUTHORIZED, Some(signin)) => (
+            redirect_to(StatusCode::FOUND, &variables.expand(signin)),
+            true,
+        ),
+        (StatusCode::UNAUTHORIZED, None) => {
+            let mut refusal = respond(status, "authentication is required");
+            copy_header(&header::WWW_AUTHENTICATE, &headers, refusal.headers_mut());
+            (refusal, auth.always_set_cookie)
+        }
+        (StatusCode::FORBIDDEN, _) => (forbidden(), auth.always_set_cookie),
+        _ => return Err(failed(Error::Status(status))),
+    };
+    if sets_cookies {
+        copy_header(&header::SET_COOKIE, &headers, refusal.headers_mut());
+    }
+    Err(refusal)
+}
+
+fn copy_header(name: &HeaderName, from: &HeaderMap, to: &mut HeaderMap) {
+    to.remove(name);
+    for value in from.get_all(name) {
+        to.append(name, value.clone());
+    }
+}
+
+/// Returns the status and headers of the service's response.
+async fn ask(
+    proxy: &Proxy,
+    auth: &ExternalAuth,
+    variables: &Variables<'_>,
+) -> Result<(StatusCode, HeaderMap), Error> {
+    let head = variables.head;
+    if head.is_subrequest {
+        return Err(Error::Loop);
+    }
+    let parts = subrequest(auth, variables).ok_or(Error::InvalidUrl)?;
+    let response = match &auth.authority {
+        Some(authority) => {
+            let authority = authority.parse().map_err(|_| Error::InvalidUrl)?;
+            // Boxed, so that the futures of requests without external authentication stay small.
+            Box::pin(send(proxy, auth, &authority, &parts)).await?
+        }
+        None => {
+            let head = Head {
+                parts,
+                authority: head
+                    .host_and_port()
+                    .parse()
+                    .map_err(|_| Error::InvalidUrl)?,
+                host: head.host.clone(),
+                secure: auth.is_https,
+                origin: head.origin.clone(),
+                is_subrequest: true,
+            };
+            route_locally(proxy, head).await.into_parts().0
+        }
+    };
+    Ok((response.status, response.headers))
+}
+
+/// A request with the client's headers, without a body, that describes the original one.
+fn subrequest(auth: &ExternalAuth, variables: &Variables<'_>) -> Option<Parts> {
+    let (mut parts, ()) = Request::new(()).into_parts();
+    parts.method = auth.method.parse().ok()?;
+    parts.uri = variables
+        .expand(&auth.path)
+        .parse::<PathAndQuery>()
+        .ok()?
+        .into();
+    parts.headers = variables.head.parts.headers.clone();
+    parts.headers.remove(header::CONTENT_LENGTH);
+    if !parts.method.is_safe() {
+        parts.headers.insert(header::CONTENT_LENGTH, 0.into());
+    }
+    // Services differ in which of these they decide by, so the client must control none of them.
+    for (name, template) in [
+        ("x-original-url", "$scheme://$http_host$request_uri"),
+        ("x-original-uri", "$request_uri"),
+        ("x-original-method", "$request_method"),
+        ("x-forwarded-host", "$http_host"),
+        ("x-forwarded-uri", "$request_uri"),
+        ("x-forwarded-method", "$request_method"),
+        ("x-auth-request-redirect", auth.request_redirect.as_str()),
+        ("x-sent-from", "nginx-ingress-controller"),
+    ] {
+        set_header(&mut parts.headers, name, &variables.expand(template));
+    }
+    Some(parts)
+}
+
+/// Follows the proxy's own rules for the request's host, whose public address this node may be unable to reach.
+fn route_locally(proxy: &Proxy, head: Head) -> BoxFuture<'_, Response<Body>> {
+    Box::pin(forward::route(proxy, head, None, None))
+}
+
+async fn send(
+    proxy: &Proxy,
+    auth: &ExternalAuth,
+    authority: &Authority,
+    parts: &Parts,
+) -> Result<http::response::Parts, Error> {
+    let host = authority.host().trim_matches(['[', ']']);
+    let backends = proxy.0.backends.load_full();
+    let resolved;
+    let endpoints = match &auth.service {
+        Some(service) => backends.get(service).ok_or(Error::NoService)?,
+        None => {
+            let default_port = if auth.is_https { 443 } else { 80 };
+            resolved = resolve(host, authority.port_u16().unwrap_or(default_port)).await?;
+            &resolved
+        }
+    };
+    let upstream = Upstream {
+        is_tls: auth.is_https,
+        server_name: ServerName::try_from(host.to_owned()).ok(),
+        ..Upstream::new(endpoints)
+    };
+    let sent = upstream::send(proxy, &upstream, parts, authority, &SharedBody::empty()).await;
+    let (response, _) = sent.map_err(|_| Error::Unreachable)?;
+    Ok(response.into_parts().0)
+}
+
+async fn resolve(host: &str, port: u16) -> Result<Endpoints, Error> {
+    let lookup = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, port)));
+    let Ok(Ok(addresses)) = lookup.await else {
+        return Err(Error::Unresolved);
+    };
+    let mut addresses: Vec<SocketAddr> = addresses.collect();
+    if addresses.iter().any(|address| is_node_local(address.ip())) {
+        return Err(Error::NodeLocal);
+    }
+    // The resolver puts a family that the node can reach first.
+    let is_ipv4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
+    addresses.retain(|address| address.is_ipv4() == is_ipv4);
+    Ok(Endpoints::new(addresses, false))
+}

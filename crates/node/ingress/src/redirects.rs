@@ -1,0 +1,70 @@
+//! Decides whether a request is answered with a redirect.
+
+use http::{Response, StatusCode};
+use kontiki_routes::MatchedRule;
+use kontiki_routes::policy::HttpsRedirect;
+
+use crate::Proxy;
+use crate::filters::{RequestUrl, redirect};
+use crate::forward::Head;
+use crate::response::{Body, redirect_to};
+use crate::variables::Variables;
+
+/// Fails with the redirect that a rule's filters or policy ask for.
+pub fn check(proxy: &Proxy, head: &Head, matched: &MatchedRule) -> Result<(), Response<Body>> {
+    let mut filters = matched.rule.filters.iter();
+    if let Some(filter) = filters.find_map(|it| it.request_redirect.as_ref()) {
+        let url = RequestUrl {
+            secure: head.origin.is_https,
+            host: &head.host,
+            port: head.authority.port_u16(),
+            uri: &head.parts.uri,
+            prefix_bytes: matched.prefix_bytes,
+        };
+        return Err(redirect(filter, &url));
+    }
+    let policy = matched.policy.as_deref();
+    let Some(policy) = policy.filter(|_| !matched.is_acme_challenge) else {
+        return Ok(());
+    };
+    let variables = Variables { head, matched };
+    if let Some(app_root) = policy.app_root.as_deref().filter(|_| matched.is_root) {
+        let location = variables.expand(&format!("$scheme://${{http_host}}{app_root}"));
+        return Err(redirect_to(StatusCode::FOUND, &location));
+    }
+    if let Some(redirect) = &policy.redirect {
+        let status = StatusCode::from_u16(redirect.status_code).unwrap_or(StatusCode::FOUND);
+        return Err(redirect_to(status, &variables.expand(&redirect.location)));
+    }
+    if !head.origin.is_https
+        && !head.is_subrequest
+        && needs_https(proxy, &policy.https_redirect, &head.host)
+    {
+        let location = variables.expand("https://$host$request_uri");
+        return Err(redirect_to(StatusCode::PERMANENT_REDIRECT, &location));
+    }
+    // As in nginx, a rewrite to a whole URL is a redirect. The template decides that, never the client's path.
+    let is_url = |target: &str| {
+        ["http://", "https://", "$scheme"]
+            .iter()
+            .any(|it| target.starts_with(it))
+    };
+    if policy.rewrite_target.as_deref().is_some_and(is_url)
+        && let Some(location) = variables.rewritten_url()
+    {
+        return Err(redirect_to(StatusCode::FOUND, &location));
+    }
+    Ok(())
+}
+
+fn needs_https(proxy: &Proxy, redirect: &HttpsRedirect, host: &str) -> bool {
+    let certificates = &proxy.0.certificates;
+    match redirect {
+        HttpsRedirect::Never => false,
+        HttpsRedirect::Always => true,
+        HttpsRedirect::WithCertificate(hosts) if hosts.iter().any(|it| it.covers(host)) => {
+            certificates.find(host).is_some()
+        }
+        HttpsRedirect::WithCertificate(_) => certificates.has_specific(host),
+    }
+}

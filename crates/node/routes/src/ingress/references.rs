@@ -1,0 +1,93 @@
+//! Collects all problems of an Ingress: those of its translation, and those of its class, Services and certificates.
+
+use k8s_openapi::api::networking::v1::Ingress;
+
+use super::{
+    Resolver, backend, certificates, claim, class_of, default_backend, namespace, paths,
+    spec_rules, translate,
+};
+use crate::problem::quote;
+use crate::{Backend, Port, Problem, ProblemKind};
+
+/// Whatever an Ingress asks for and does not get, the gravest first. The Ingresses of other controllers have no problems.
+pub fn problems(ingress: &Ingress, resolver: &dyn Resolver) -> Vec<Problem> {
+    let Some(claim) = claim(ingress, resolver) else {
+        return Vec::from_iter(missing_class(ingress, resolver));
+    };
+    let translation = translate(ingress, claim, resolver);
+    let mut problems = translation.problems;
+    let backends = translation.routes.backends();
+    problems.extend(backends.filter_map(|backend| check_backend(backend, resolver)));
+    let secrets = certificates(ingress).into_iter();
+    problems.extend(secrets.filter_map(|(name, _)| check_certificate(ingress, name, resolver)));
+    problems.sort_by(|one, two| (one.kind, &one.message).cmp(&(two.kind, &two.message)));
+    problems.dedup();
+    problems
+}
+
+/// The names of the Services that an Ingress's rules refer to.
+pub fn services(ingress: &Ingress) -> impl Iterator<Item = String> {
+    let backends = spec_rules(ingress).flat_map(paths).map(|it| &it.backend);
+    let backends = backends.chain(default_backend(ingress));
+    backends.map(|it| backend("", it).service)
+}
+
+fn missing_class(ingress: &Ingress, resolver: &dyn Resolver) -> Option<Problem> {
+    let cause = match class_of(ingress) {
+        Some(name) if resolver.ingress_class(name).is_some() => return None,
+        Some(name) => format!("the IngressClass {} does not exist", quote(name)),
+        None => "it has no class".to_owned(),
+    };
+    let message = format!(
+        "Kontiki does not serve this Ingress, because {cause}; set spec.ingressClassName to {}",
+        super::CLASS
+    );
+    Some(Problem::new(ProblemKind::NotServed, message))
+}
+
+fn check_backend(backend: &Backend, resolver: &dyn Resolver) -> Option<Problem> {
+    let invalid = |message: String| Some(Problem::new(ProblemKind::InvalidReference, message));
+    if backend.service.is_empty() {
+        return invalid("resource backends are not supported: expected a Service".to_owned());
+    }
+    let name = format!("Service {}/{}", backend.namespace, backend.service);
+    let Some(service) = resolver.service(&backend.namespace, &backend.service) else {
+        let message = format!("{name} does not exist");
+        return Some(Problem::new(ProblemKind::Missing, message));
+    };
+    let spec = service.spec.as_ref()?;
+    if spec.type_.as_deref() == Some("ExternalName") {
+        return invalid(format!(
+            "{name} is of type ExternalName, which is not supported as a backend; use a Service with an EndpointSlice"
+        ));
+    }
+    let mut ports = spec.ports.iter().flatten();
+    match &backend.port {
+        Port::Number(number) if !ports.any(|it| it.port == *number) => {
+            invalid(format!("{name} has no port {number}"))
+        }
+        Port::Name(port) if !ports.any(|it| it.name.as_ref() == Some(port)) => {
+            invalid(format!("{name} has no port named {port}"))
+        }
+        _ => None,
+    }
+}
+
+fn check_certificate(ingress: &Ingress, name: &str, resolver: &dyn Resolver) -> Option<Problem> {
+    let cause = match resolver.secret(namespace(ingress), name) {
+        None => "does not exist",
+        Some(secret) => {
+            let is_pem = |key: &str| {
+                let data = secret.data.as_ref().and_then(|data| data.get(key));
+                data.is_some_and(|data| String::from_utf8_lossy(&data.0).contains("-----BEGIN "))
+            };
+            if is_pem("tls.crt") && is_pem("tls.key") {
+                return None;
+            }
+            "does not contain tls.crt and tls.key in PEM format"
+        }
+    };
+    let message =
+        format!("the TLS Secret {name} {cause}; until it does, HTTPS needs a default certificate");
+    Some(Problem::new(ProblemKind::InvalidReference, message))
+}

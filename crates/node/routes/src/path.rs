@@ -1,0 +1,168 @@
+//! Paths as servers understand them: decoded, with repeated slashes merged. Also the patterns that match such paths.
+
+use percent_encoding::percent_decode;
+use regex::bytes::{Regex, RegexBuilder};
+
+use crate::PathMatch;
+
+/// The maximum size of a compiled regular expression, and of each thread's cache for it.
+const MAX_REGEX_BYTES: usize = 256 * 1024;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Case {
+    Sensitive,
+    Insensitive,
+}
+
+/// A `PathMatch` that is prepared for normalized paths.
+#[derive(Debug)]
+pub enum Pattern {
+    Exact(Vec<u8>),
+    Prefix(Vec<u8>),
+    StartsWith(Vec<u8>),
+    Regex(Regex),
+}
+
+impl Pattern {
+    pub fn new(path: &PathMatch) -> Self {
+        match path {
+            PathMatch::Exact(text) => Self::Exact(normalize(text)),
+            PathMatch::Prefix(text) => Self::Prefix(normalize(text)),
+            PathMatch::StartsWith(text) => Self::StartsWith(normalize(text)),
+            // The control plane has compiled the expression, but another version might disagree.
+            PathMatch::Regex(text) => compile(text).map_or_else(
+                |_| Self::StartsWith(normalize(literal_prefix(text))),
+                Self::Regex,
+            ),
+        }
+    }
+
+    pub fn matches(&self, path: &[u8], case: Case) -> bool {
+        let rest_after = |prefix: &[u8]| {
+            let (start, rest) = path.split_at_checked(prefix.len())?;
+            let is_same = match case {
+                Case::Sensitive => start == prefix,
+                Case::Insensitive => start.eq_ignore_ascii_case(prefix),
+            };
+            is_same.then_some(rest)
+        };
+        match self {
+            Self::Exact(exact) => matches!(rest_after(exact), Some([])),
+            Self::Prefix(prefix) => matches!(rest_after(prefix), Some([] | [b'/', ..])),
+            Self::StartsWith(prefix) => rest_after(prefix).is_some(),
+            Self::Regex(regex) => regex.is_match(path),
+        }
+    }
+
+    /// The groups of a regular expression. A group that took no part in the match is empty.
+    pub fn captures(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
+        let Self::Regex(regex) = self else {
+            return None;
+        };
+        let captures = regex.captures(path)?;
+        let groups = captures.iter();
+        Some(
+            groups
+                .map(|group| group.map_or_else(Vec::new, |it| it.as_bytes().to_vec()))
+                .collect(),
+        )
+    }
+}
+
+/// Compiles the regular expression of an Ingress's path. Matching takes linear time, so there is no look-around.
+pub fn compile(text: &str) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(&format!("^{text}"))
+        .case_insensitive(true)
+        .unicode(false)
+        // Otherwise `%0A` in a path would evade `.*`.
+        .dot_matches_new_line(true)
+        .size_limit(MAX_REGEX_BYTES)
+        .dfa_size_limit(MAX_REGEX_BYTES)
+        .build()
+}
+
+/// The text before the first operator of a regular expression, without a character that the operator makes optional.
+pub fn literal_prefix(text: &str) -> &str {
+    let end = text.find(['.', '*', '+', '?', '(', '[', '{', '|', '^', '$', '\\']);
+    let (literal, rest) = text.split_at(end.unwrap_or(text.len()));
+    let mut chars = literal.chars();
+    if rest.starts_with(['*', '?', '{']) {
+        chars.next_back();
+    }
+    chars.as_str()
+}
+
+/// Decodes a path and merges repeated slashes, as nginx does before it selects a location.
+pub fn normalize(path: &str) -> Vec<u8> {
+    let mut path = decode(path.as_bytes());
+    path.dedup_by(|one, two| *one == b'/' && *two == b'/');
+    path
+}
+
+/// The paths for which some server might take a request's path. There are at most 32.
+pub fn readings(path: &str) -> Vec<Vec<u8>> {
+    let mut readings = vec![path.as_bytes().to_vec()];
+    if path.contains(['%', ';', '\\']) {
+        add_readings(&mut readings, strip_parameters);
+        readings = readings.iter().map(|path| decode(path)).collect();
+        // A second proxy or a framework may decode the path again.
+        add_readings(&mut readings, decode);
+        add_readings(&mut readings, replace_backslashes);
+        add_readings(&mut readings, strip_parameters);
+        add_readings(&mut readings, truncate);
+    }
+    readings.iter().map(|path| resolve(path)).collect()
+}
+
+fn add_readings(readings: &mut Vec<Vec<u8>>, step: fn(&[u8]) -> Vec<u8>) {
+    for idx in 0..readings.len() {
+        let reading = step(&readings[idx]);
+        if !readings.contains(&reading) {
+            readings.push(reading);
+        }
+    }
+}
+
+fn decode(path: &[u8]) -> Vec<u8> {
+    percent_decode(path).collect()
+}
+
+fn replace_backslashes(path: &[u8]) -> Vec<u8> {
+    let replace = |byte: &u8| if *byte == b'\\' { b'/' } else { *byte };
+    path.iter().map(replace).collect()
+}
+
+/// Removes `;parameters` and surrounding white space from each segment, as Java's servers do.
+fn strip_parameters(path: &[u8]) -> Vec<u8> {
+    let segments = path.split(|byte| *byte == b'/');
+    let names = segments.map(|segment| before(segment, b";").trim_ascii());
+    names.collect::<Vec<_>>().join(&b'/')
+}
+
+/// Ends a path where a C string ends, or where a server that parses the decoded path again sees a query or fragment.
+fn truncate(path: &[u8]) -> Vec<u8> {
+    before(path, b"\0?#").to_vec()
+}
+
+fn before<'a>(text: &'a [u8], delimiters: &[u8]) -> &'a [u8] {
+    let end = text.iter().position(|byte| delimiters.contains(byte));
+    &text[..end.unwrap_or(text.len())]
+}
+
+/// Removes empty, `.` and `..` segments.
+fn resolve(path: &[u8]) -> Vec<u8> {
+    let mut segments: Vec<&[u8]> = Vec::new();
+    for segment in path.split(|byte| *byte == b'/') {
+        match segment {
+            b"" | b"." => {}
+            b".." => segments.truncate(segments.len().saturating_sub(1)),
+            name => segments.push(name),
+        }
+    }
+    let mut resolved = vec![b'/'];
+    resolved.extend(segments.join(&b'/'));
+    if path.ends_with(b"/") && !segments.is_empty() {
+        resolved.push(b'/');
+    }
+    resolved
+}

@@ -1,0 +1,65 @@
+//! Things that an Ingress, a Gateway or a route asks for and does not get. Users see them as warnings and as events.
+
+/// The number of characters of a user's text that a message repeats.
+const MAX_QUOTED_CHARS: usize = 120;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    pub kind: ProblemKind,
+    pub message: String,
+}
+
+/// The consequence of a problem, from the gravest to the mildest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum ProblemKind {
+    /// The Ingress refuses all requests.
+    Closed,
+    /// The object, or one of its listeners, gets no requests.
+    NotServed,
+    /// A backend or certificate cannot be used.
+    InvalidReference,
+    /// The object is served without one of its settings.
+    Ignored,
+    /// A Service or Gateway does not exist. That is normal while a set of manifests is being applied.
+    Missing,
+}
+
+impl ProblemKind {
+    /// The reason of the event.
+    pub fn reason(self) -> &'static str {
+        match self {
+            Self::Closed => "RouteClosed",
+            Self::NotServed => "NotServed",
+            Self::InvalidReference => "InvalidReference",
+            Self::Ignored => "SettingIgnored",
+            Self::Missing => "ReferenceNotFound",
+        }
+    }
+}
+
+impl Problem {
+    pub(crate) fn new(kind: ProblemKind, message: impl Into<String>) -> Self {
+        Self {
+            kind,
+            message: message.into(),
+        }
+    }
+
+    pub(crate) fn closed(cause: impl std::fmt::Display) -> Self {
+        let message = format!("this Ingress answers all requests with 503: {cause}");
+        Self::new(ProblemKind::Closed, message)
+    }
+
+    pub(crate) fn ignored(message: impl Into<String>) -> Self {
+        Self::new(ProblemKind::Ignored, message)
+    }
+}
+
+/// Quotes a user's text for a message, as printable ASCII of bounded length.
+pub(crate) fn quote(text: &str) -> String {
+    let mut chars = text.chars();
+    let shown = chars.by_ref().take(MAX_QUOTED_CHARS);
+    let shown: String = shown.flat_map(char::escape_default).collect();
+    let ellipsis = if chars.next().is_some() { "..." } else { "" };
+    format!("\"{shown}{ellipsis}\"")
+}
