@@ -36,6 +36,7 @@ mod pod_topology_labels;
 mod policies;
 mod resource_quota;
 mod review;
+mod route_warnings;
 mod service_account;
 mod storage_in_use;
 mod trace_context;

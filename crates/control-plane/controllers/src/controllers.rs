@@ -50,6 +50,7 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
     &crate::network::endpoint_slice_mirroring::EndpointSliceMirroring,
     &crate::network::endpoints::EndpointsController,
     &crate::network::ingress::IngressAddresses,
+    &crate::network::route_problems::RouteProblems,
     &crate::network::gateway_api::Definitions,
     &crate::network::gateway_api::ClassStatus,
     &crate::network::gateway_api::GatewayStatus,

@@ -29,6 +29,7 @@ pub use framework::view::{Settings, Stored, View, served_kinds, typed, with_meta
 use kontiki_base::resources::{NAMESPACES, PODS};
 use kontiki_state::Object;
 pub use network::gateway_api::SnapshotResolver;
+pub use network::route_problems::route_warnings;
 pub use workloads::daemon_set::tolerate;
 
 /// The key that a controller reconciles. Controllers that always consider the whole cluster have a single key.

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::{
     Effects, Operation, Plugin, Request, certificates, claim_resize, external_ips, limit_ranger,
-    pod_security, pod_topology_labels, policies, resource_quota, service_account, storage_in_use,
-    trace_context, webhooks,
+    pod_security, pod_topology_labels, policies, resource_quota, route_warnings, service_account,
+    storage_in_use, trace_context, webhooks,
 };
 use crate::request::{Context, Target, WriteOptions};
 use crate::server::ApiServer;
@@ -16,6 +16,7 @@ use crate::server::ApiServer;
 /// hooks of that kind, which `kontiki-registry` calls.
 static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("TraceContext", &trace_context::TraceContext),
+    ("RouteWarnings", &route_warnings::RouteWarnings),
     ("LimitRanger", &limit_ranger::LimitRanger),
     ("ServiceAccount", &service_account::ServiceAccount),
     ("PodSecurity", &pod_security::PodSecurity),

@@ -118,6 +118,20 @@ async fn ingress_gets_default_class() {
 }
 
 #[tokio::test]
+async fn closed_ingress_is_stored_with_a_warning() {
+    let server = testing::server().await;
+    let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+    let ingress = json!({
+        "metadata": {"name": "web", "annotations": {"nginx.ingress.kubernetes.io/server-snippet": "deny all;"}},
+        "spec": {"ingressClassName": "nginx", "defaultBackend": backend},
+    });
+    let target = collection(kontiki_base::resources::INGRESSES, "default");
+    let warnings = post(&server, &target, ingress).await.unwrap().warnings;
+    assert_eq!(warnings.len(), 1, "{warnings:?}");
+    assert!(warnings[0].contains("503") && warnings[0].contains("server-snippet"));
+}
+
+#[tokio::test]
 async fn csr_status_changes_only_through_subresources() {
     let server = testing::server().await;
     let resource = "certificatesigningrequests.certificates.k8s.io";

@@ -1,14 +1,15 @@
-//! Ingresses of the built-in class, which the nodes' proxies serve: their status lists the addresses of these nodes.
+//! Ingresses that the nodes' proxies serve: their status lists the addresses of these nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass, IngressClassSpec};
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NODES};
-use kontiki_routes::ingress::{CLASS, CONTROLLER, class_of, is_implemented};
+use kontiki_routes::ingress::{CLASS, CONTROLLER, claim};
 use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 use serde_json::json;
 
+use crate::SnapshotResolver;
 use crate::framework::nodes::{has_condition, is_ready};
 use crate::framework::prelude::*;
 
@@ -54,12 +55,7 @@ impl Controller for IngressAddresses {
         let Some(ingress) = view.get::<Ingress>(&key.namespace, &key.name)? else {
             return Ok(plan);
         };
-        let class = class_of(&ingress).map(|name| view.get::<IngressClass>("", name));
-        if class
-            .transpose()?
-            .flatten()
-            .is_some_and(|class| is_implemented(&class))
-        {
+        if claim(&ingress, &SnapshotResolver(view.snapshot)).is_some() {
             let created = ingress.metadata.creation_timestamp.as_ref();
             let age_ms = view.now_ms.saturating_sub(created.map_or(0, to_ms));
             if age_ms < STATUS_DELAY_MS {

@@ -9,7 +9,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::resources::{ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, NODES, SERVICES};
 use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway};
 use kontiki_routes::ingress;
@@ -119,17 +119,13 @@ fn machine_ports(view: &View<'_>) -> Ports {
 
 /// The ports that the HTTP proxies use, and which Services therefore cannot get unless they already have them.
 fn proxy_ports(view: &View<'_>) -> Ports {
-    let classes = view.list_decodable::<IngressClass>(None);
-    let is_ours = |name: &str| {
-        let mut classes = classes.iter();
-        classes.any(|class| class.name() == name && ingress::is_implemented(class))
-    };
     let ingresses = view.list_decodable::<Ingress>(None);
-    let mut ingresses = ingresses.iter().filter_map(|it| ingress::class_of(it));
     let gateways = view.snapshot.list(GATEWAYS, None, None);
     let mut gateways = gateways.filter_map(|gateway| gateway.typed::<Gateway>().ok());
     let resolver = SnapshotResolver(view.snapshot);
-    let is_served = ingresses.any(is_ours)
+    let is_served = ingresses
+        .iter()
+        .any(|it| ingress::claim(it, &resolver).is_some())
         || gateways.any(|gateway| resolver.is_built_in_class(&gateway.spec.gateway_class_name));
     to_ports(PROXY_PORTS.into_iter().filter(|_| is_served))
 }

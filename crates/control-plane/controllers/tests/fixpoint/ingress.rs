@@ -53,7 +53,11 @@ fn summary(conditions: &Value) -> String {
 #[test]
 fn ingress_status_lists_the_proxy_addresses() {
     let mut world = world();
-    for (name, class) in [("ours", "kontiki"), ("other", "nginx")] {
+    for (name, class) in [
+        ("ours", "kontiki"),
+        ("adopted", "nginx"),
+        ("other", "haproxy"),
+    ] {
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
         let spec = json!({"ingressClassName": class, "defaultBackend": backend});
         let ingress = json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec});
@@ -67,6 +71,7 @@ fn ingress_status_lists_the_proxy_addresses() {
     world.advance(3_000);
     let both = json!({"ingress": [{"ip": "192.0.2.1"}, {"ip": "192.0.2.2"}]});
     assert_eq!(address(&world, "ours"), both);
+    assert_eq!(address(&world, "adopted"), both);
     assert_eq!(address(&world, "other"), json!({}));
     world.edit_and_settle("nodes", "", "n1", |node| {
         node["metadata"]["labels"][NODE_LABEL] = json!("false")

@@ -1,7 +1,8 @@
 //! Routes and certificates that nodes need to serve Ingresses and Gateways. They are computed once for all sessions.
 //!
 //! A node gets derived objects under pseudo-resources, not the Ingresses and Secrets themselves. A Secret that one of its
-//! pods also refers to is therefore assigned and removed independently.
+//! pods also refers to is therefore assigned and removed independently. Of a Secret for basic authentication, which must be
+//! in the namespace of its Ingress, a node gets only the password hashes, as part of the routes.
 //!
 //! Level-triggered: after any relevant change, everything is computed again and compared with the previous result.
 
@@ -12,12 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::Secret;
-use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
+use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_base::limits;
 use kontiki_base::resources::{INGRESS_CLASSES, INGRESSES, NAMESPACES, NODES, SECRETS};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_controllers::SnapshotResolver;
 use kontiki_proto::node::AssignmentChange;
+use kontiki_routes::ingress::Claim;
 use kontiki_routes::{
     CERTIFICATES, Certificate, Host, NODE_LABEL, ROUTES, created, gateway, ingress,
 };
@@ -130,7 +132,7 @@ pub(crate) fn may_serve(snapshot: &Snapshot, node: &str) -> bool {
 
 /// The changes for the nodes, by object.
 type Assignments = BTreeMap<Key, AssignmentChange>;
-/// The referenced Secrets, including missing ones, each with its hosts.
+/// The referenced Secrets, including missing ones, each with the hosts for which it holds the certificate.
 type Secrets = BTreeMap<Key, Vec<Host>>;
 
 /// The routes and certificates for the nodes, and the Secrets that they depend on.
@@ -140,7 +142,8 @@ fn compute(snapshot: &Snapshot) -> (Assignments, BTreeSet<Key>) {
     add_gateways(snapshot, &mut objects, &mut secrets);
     for (secret, hosts) in &mut secrets {
         hosts.dedup();
-        if let Some(object) = snapshot.get(secret)
+        if !hosts.is_empty()
+            && let Some(object) = snapshot.get(secret)
             && let Some(certificate) = certificate(&object, hosts.clone())
         {
             let namespace = Arc::clone(&secret.namespace);
@@ -152,23 +155,24 @@ fn compute(snapshot: &Snapshot) -> (Assignments, BTreeSet<Key>) {
 }
 
 fn add_ingresses(snapshot: &Snapshot, objects: &mut Assignments, secrets: &mut Secrets) {
-    let is_ours = |class: Arc<IngressClass>| ingress::is_implemented(&class);
-    let ours: BTreeSet<Arc<str>> = snapshot
-        .list(INGRESS_CLASSES, None, None)
-        .filter(|class| class.typed().is_ok_and(is_ours))
-        .map(|class| Arc::clone(&class.key.name))
-        .collect();
+    let resolver = SnapshotResolver(snapshot);
     for object in snapshot.list(INGRESSES, None, None) {
         let Ok(ingress) = object.typed::<Ingress>() else {
             continue;
         };
-        if !ingress::class_of(&ingress).is_some_and(|class| ours.contains(class)) {
+        let Some(claim) = ingress::claim(&ingress, &resolver) else {
             continue;
-        }
+        };
         let name = format!("Ingress/{}", object.key.name);
         let key = Key::new(ROUTES, Arc::clone(&object.key.namespace), name);
-        insert(objects, key, &object, routes_json(&object, &ingress));
-        for (secret, names) in ingress::certificates(&ingress) {
+        insert(
+            objects,
+            key,
+            &object,
+            routes_json(&object, &ingress, claim, &resolver),
+        );
+        let users = ingress::auth_secret(&ingress).map(|secret| (secret, Vec::new()));
+        for (secret, names) in ingress::certificates(&ingress).into_iter().chain(users) {
             let key = Key::new(SECRETS, Arc::clone(&object.key.namespace), secret);
             secrets.entry(key).or_default().extend(names);
         }
@@ -214,13 +218,26 @@ fn insert(objects: &mut Assignments, key: Key, source: &Object, object_json: Byt
     objects.insert(key, change);
 }
 
-struct RoutesJson(Bytes);
+/// The routes of an Ingress, with their other inputs: its claim, and the revision of its Secret with users.
+#[derive(Default)]
+struct CachedRoutes(Mutex<Option<(Claim, Option<Revision>, Bytes)>>);
 
 /// The routes of an Ingress, cached for each revision.
-fn routes_json(object: &Object, ingress: &Ingress) -> Bytes {
-    let make = |_: &Object| Ok::<_, Infallible>(RoutesJson(json_of(&ingress::routes(ingress))));
-    let Ok(routes) = object.project(make);
-    routes.0.clone()
+fn routes_json(
+    object: &Object,
+    ingress: &Ingress,
+    claim: Claim,
+    resolver: &SnapshotResolver<'_>,
+) -> Bytes {
+    let users = ingress::auth_secret(ingress);
+    let users = users.and_then(|name| resolver.0.find(SECRETS, &object.key.namespace, name));
+    let revision = users.map(|secret| secret.revision);
+    let Ok(cached) = object.project(|_: &Object| Ok::<_, Infallible>(CachedRoutes::default()));
+    let mut cached = cached.0.lock();
+    cached.take_if(|old| (old.0, old.1) != (claim, revision));
+    let translate = || json_of(&ingress::translate(ingress, claim, resolver).routes);
+    let (.., json) = cached.get_or_insert_with(|| (claim, revision, translate()));
+    json.clone()
 }
 
 /// The certificate in a TLS Secret, or `None` if a key is missing.

@@ -1,13 +1,15 @@
-//! Resolves the references of Gateways and routes in a snapshot.
+//! Resolves the references of Ingresses, Gateways and routes in a snapshot.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Namespace, Secret, Service};
+use k8s_openapi::api::networking::v1::IngressClass;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_base::resources::{NAMESPACES, SECRETS, SERVICES};
+use kontiki_base::resources::{INGRESS_CLASSES, NAMESPACES, SECRETS, SERVICES};
 use kontiki_routes::gateway::{
     CLASSES, CONTROLLER, GATEWAYS, GRANTS, Gateway, GatewayClass, ObjectResolver, ReferenceGrant,
 };
+use kontiki_routes::ingress;
 use kontiki_state::Snapshot;
 
 use crate::framework::selector::selects;
@@ -61,5 +63,25 @@ impl ObjectResolver for SnapshotResolver<'_> {
             data.is_some_and(|data| data.0.windows(begin.len()).any(|window| window == begin))
         };
         has("tls.crt", b"-----BEGIN CERTIFICATE-----") && has("tls.key", b"-----BEGIN ")
+    }
+}
+
+impl ingress::Resolver for SnapshotResolver<'_> {
+    fn ingress_class(&self, name: &str) -> Option<Arc<IngressClass>> {
+        // A class that cannot be decoded still exists, and so is not adopted.
+        Some(
+            self.0
+                .find(INGRESS_CLASSES, "", name)?
+                .typed()
+                .unwrap_or_default(),
+        )
+    }
+
+    fn secret(&self, namespace: &str, name: &str) -> Option<Arc<Secret>> {
+        self.0.find(SECRETS, namespace, name)?.typed().ok()
+    }
+
+    fn service(&self, namespace: &str, name: &str) -> Option<Arc<Service>> {
+        self.0.find(SERVICES, namespace, name)?.typed().ok()
     }
 }

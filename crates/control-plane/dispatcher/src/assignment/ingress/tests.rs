@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{INGRESS_CLASSES, INGRESSES};
+use super::{INGRESS_CLASSES, INGRESSES, SECRETS};
 use crate::testing::{Agent, TestCluster, names};
 
 fn ingress(class: &str) -> Value {
@@ -25,7 +25,7 @@ fn cluster_with_ingress() -> std::sync::Arc<TestCluster> {
 #[tokio::test]
 async fn nodes_get_routes_and_certificates_instead_of_objects() {
     let cluster = cluster_with_ingress();
-    cluster.put(INGRESSES, "default", "other", ingress("nginx"));
+    cluster.put(INGRESSES, "default", "other", ingress("haproxy"));
     let dispatcher = cluster.replica(1);
     let (mut agent, complete) = Agent::start(&dispatcher, "n1").await;
     assert_eq!(
@@ -56,4 +56,30 @@ async fn node_label_disables_ingress() {
     cluster.put("nodes", "", "n1", json!({"metadata": labels}));
     let (_, complete) = Agent::start(&cluster.replica(1), "n1").await;
     assert_eq!(names(&complete), ["nodes.own/n1", "nodes/n1"]);
+}
+
+#[tokio::test]
+async fn nodes_get_only_the_password_hashes_of_an_adopted_ingress() {
+    let cluster = TestCluster::new();
+    let mut protected = ingress("nginx");
+    protected["metadata"] = json!({"annotations": {
+        "nginx.ingress.kubernetes.io/auth-type": "basic",
+        "nginx.ingress.kubernetes.io/auth-secret": "users",
+    }});
+    cluster.put(INGRESSES, "default", "web", protected);
+    let dispatcher = cluster.replica(1);
+    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+
+    // `auth` is `ann:{PLAIN}pw`.
+    let data = json!({"auth": "YW5uOntQTEFJTn1wdw==", "tls.crt": "Y2VydA==", "tls.key": "a2V5"});
+    cluster.put(SECRETS, "default", "users", json!({"data": data}));
+    let update = agent.assignment().await;
+    assert_eq!(names(&update), ["routes.ingress/Ingress/web"]);
+    let json: Value = serde_json::from_slice(&update.changes[0].object_json).unwrap();
+    let users = &json["annotated"]["policy"]["basicAuth"]["users"];
+    assert_eq!(*users, json!({"ann": "{PLAIN}pw"}));
+
+    let class = json!({"spec": {"controller": "k8s.io/ingress-nginx"}});
+    cluster.put(INGRESS_CLASSES, "", "nginx", class);
+    agent.expect(&["-routes.ingress/Ingress/web"]).await;
 }
