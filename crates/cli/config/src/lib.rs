@@ -172,6 +172,13 @@ pub struct AgentConfig {
     pub ingress_http_port: u16,
     /// The same for HTTPS listeners (port 443).
     pub ingress_https_port: u16,
+    /// Addresses or CIDRs of load balancers and proxies in front of these ports, whose `X-Forwarded-*` headers are believed.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub ingress_trusted_proxies: Vec<String>,
+    /// A PEM certificate chain for hosts that have no certificate. Changes are picked up while the agent runs.
+    pub ingress_default_cert_file: Option<PathBuf>,
+    /// Its private key.
+    pub ingress_default_key_file: Option<PathBuf>,
     /// Run this many simulated nodes instead of a real one.
     pub hollow: u32,
     /// Average milliseconds that a simulated container takes to start or stop; defaults to 125.
@@ -240,6 +247,9 @@ impl Default for AgentConfig {
             localhost_ports: false,
             ingress_http_port: 80,
             ingress_https_port: 443,
+            ingress_trusted_proxies: Vec::new(),
+            ingress_default_cert_file: None,
+            ingress_default_key_file: None,
             hollow: 0,
             hollow_start_ms: None,
             log: "info".into(),

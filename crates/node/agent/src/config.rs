@@ -38,8 +38,8 @@ pub struct AgentConfig {
     pub thresholds: Thresholds,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
-    /// Ports of the proxy for Ingresses and Gateways. `None` disables the proxy.
-    pub ingress: Option<IngressPorts>,
+    /// The proxy for Ingresses and Gateways. `None` disables it.
+    pub ingress: Option<crate::IngressConfig>,
     pub version: String,
     /// State shared by the hollow nodes of this process. `None` for a real node.
     pub host: Option<Arc<hollow::Host>>,

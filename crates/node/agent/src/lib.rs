@@ -44,6 +44,7 @@ pub use config::{
     AgentConfig, Capacity, Identity, IngressPorts, NetworkConfig, Threshold, Thresholds, TlsConfig,
 };
 pub use error::Error;
+pub use ingress::{CertificateFiles, IngressConfig};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
@@ -105,7 +106,7 @@ impl Agent {
         ];
         let ingress = Arc::clone(&agent.ingress).run(
             Arc::clone(&agent.cache),
-            config.ingress,
+            config.ingress.clone(),
             shutdown.clone(),
         );
         let ingress = spawn(TaskKind::Network, ingress);

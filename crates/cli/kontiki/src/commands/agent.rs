@@ -1,6 +1,7 @@
 //! `kontiki agent`: one node, or many simulated ones (`hollow`).
 
 mod hollow;
+mod ingress;
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -8,9 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use kontiki_agent::{
-    Agent, AgentConfig as Node, Capacity, IngressPorts, NetworkConfig, Threshold, Thresholds,
-};
+use kontiki_agent::{Agent, AgentConfig as Node, Capacity, NetworkConfig, Threshold, Thresholds};
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -56,6 +55,8 @@ pub struct Args {
     /// Socket of the Docker Engine
     #[arg(long)]
     docker_host: Option<String>,
+    #[command(flatten)]
+    ingress: ingress::IngressArgs,
     /// Run this many simulated nodes, named after --node-name and numbered, instead of a real one
     #[arg(long, value_name = "N")]
     hollow: Option<u32>,
@@ -94,6 +95,7 @@ pub async fn run(args: Args) -> Result<()> {
             .await
             .context("failed to clean up this node");
     }
+    ingress::check(&config)?;
     let mut learned = Vec::new();
     if let Some(join) = config.join.clone() {
         learned = kontiki_join::node(&config, &join).await?;
@@ -155,6 +157,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
     set!(node_name, data_dir, docker_host, hollow, log);
+    args.ingress.merge(&mut config);
     config.hollow_start_ms = args.hollow_start_ms.or(config.hollow_start_ms);
     if !args.servers.is_empty() {
         config.servers = args.servers;
@@ -202,7 +205,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
-        ingress: ports(config),
+        ingress: ingress::config(config)?,
         version: VERSION.to_owned(),
         host: None,
     })
@@ -258,12 +261,6 @@ fn thresholds(texts: &BTreeMap<String, String>) -> Result<Thresholds> {
         }
     }
     Ok(thresholds)
-}
-
-/// `None` unless both ports are set.
-fn ports(config: &AgentConfig) -> Option<IngressPorts> {
-    let (http, https) = (config.ingress_http_port, config.ingress_https_port);
-    (http != 0 && https != 0).then_some(IngressPorts { http, https })
 }
 
 fn labels(texts: &[String]) -> Result<BTreeMap<String, String>> {
