@@ -44,8 +44,8 @@ pub struct AgentConfig {
     /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
     pub resolv_conf: Option<PathBuf>,
     pub credential_sources: crate::CredentialSources,
-    /// Ports of the proxy for Ingresses and Gateways. `None` disables the proxy.
-    pub ingress: Option<IngressPorts>,
+    /// The proxy for Ingresses and Gateways. `None` disables it.
+    pub ingress: Option<crate::IngressConfig>,
     pub version: String,
     /// State shared by the hollow nodes of this process. `None` for a real node.
     pub host: Option<Arc<hollow::Host>>,

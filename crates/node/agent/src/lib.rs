@@ -50,6 +50,7 @@ pub use config::{
 pub use error::Error;
 pub use images::credentials::machine::CredentialSources;
 pub use images::credentials::provider::config::{CredentialProvider, Error as ProviderConfigError};
+pub use ingress::{CertificateFiles, IngressConfig};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
@@ -115,7 +116,7 @@ impl Agent {
         let _host_tasks = watch_host(&config, &agent, &pods);
         let ingress = Arc::clone(&agent.ingress).run(
             Arc::clone(&agent.cache),
-            config.ingress,
+            config.ingress.clone(),
             shutdown.clone(),
         );
         let ingress = spawn(TaskKind::Network, ingress);

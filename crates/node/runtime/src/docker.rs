@@ -8,9 +8,9 @@ mod convert;
 mod create;
 mod defaults;
 mod hijack;
+mod image_mounts;
 mod logs;
 mod process_tree;
-mod image_mounts;
 mod processes;
 mod pull;
 

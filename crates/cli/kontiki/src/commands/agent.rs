@@ -1,8 +1,9 @@
 //! `kontiki agent`: one node, or many simulated ones (`hollow`).
 
 mod hollow;
-mod pod_network;
 mod images;
+mod ingress;
+mod pod_network;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -10,9 +11,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use kontiki_agent::{
-    Agent, AgentConfig as Node, Capacity, IngressPorts, NetworkConfig, Threshold, Thresholds,
-};
+use kontiki_agent::{Agent, AgentConfig as Node, Capacity, NetworkConfig, Threshold, Thresholds};
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -70,6 +69,8 @@ pub struct Args {
     /// Socket of the Docker Engine
     #[arg(long)]
     docker_host: Option<String>,
+    #[command(flatten)]
+    ingress: ingress::IngressArgs,
     /// Run this many simulated nodes, named after --node-name and numbered, instead of a real one
     #[arg(long, value_name = "N")]
     hollow: Option<u32>,
@@ -112,6 +113,7 @@ pub async fn run(args: Args) -> Result<()> {
             .context("failed to clean up this node");
     }
     pod_network::check(&config)?;
+    ingress::check(&config)?;
     let mut learned = Vec::new();
     if let Some(join) = config.join.clone() {
         learned = kontiki_join::node(&config, &join).await?;
@@ -173,6 +175,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
     set!(node_name, data_dir, docker_host, hollow, log);
+    args.ingress.merge(&mut config);
     config.hollow_start_ms = args.hollow_start_ms.or(config.hollow_start_ms);
     if !args.servers.is_empty() {
         config.servers = args.servers;
@@ -231,7 +234,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         thresholds: thresholds(&config.eviction_hard)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
         resolv_conf: config.resolv_conf.clone(),
-        ingress: ports(config),
+        ingress: ingress::config(config)?,
         version: VERSION.to_owned(),
         host: None,
     })
@@ -287,12 +290,6 @@ fn thresholds(texts: &BTreeMap<String, String>) -> Result<Thresholds> {
         }
     }
     Ok(thresholds)
-}
-
-/// `None` unless both ports are set.
-fn ports(config: &AgentConfig) -> Option<IngressPorts> {
-    let (http, https) = (config.ingress_http_port, config.ingress_https_port);
-    (http != 0 && https != 0).then_some(IngressPorts { http, https })
 }
 
 fn labels(texts: &[String]) -> Result<BTreeMap<String, String>> {
