@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 
 use anyhow::{Context as _, Result, bail};
 use ipnet::Ipv4Net;
+use kontiki_apimachinery::cluster_network::ClusterNetwork;
 
 /// The second octets of the candidate networks. The first candidates are the usual defaults.
 const POD_OCTETS: RangeInclusive<u8> = 244..=254;
@@ -69,7 +70,9 @@ impl UsedNetworks {
     }
 
     fn check(&self, flag: &str, cidrs: &str) -> Result<String> {
-        kontiki_config::parse_cidrs(cidrs).with_context(|| format!("invalid {flag}"))?;
+        cidrs
+            .parse::<ClusterNetwork>()
+            .with_context(|| format!("invalid {flag}"))?;
         if let Some(conflict) = ipv4(cidrs).and_then(|network| self.conflict(network)) {
             bail!(
                 "{flag} {cidrs} contains {conflict}, which this machine uses; choose another network"
