@@ -364,6 +364,8 @@ async fn restarted_agent_keeps_pod_ips_until_the_network_is_configured() {
     let mut assigned = rig.pod.clone();
     assigned["status"] = serde_json::to_value(rig.status()).unwrap();
     assigned["status"]["podIPs"] = json!([{"ip": "10.244.1.2"}, {"ip": "fd00::2"}]);
+    // An unchanged status would not be reported.
+    assigned["status"]["hostIP"] = Value::Null;
     let node = testing::node_info(Arc::clone(&rig.agent.node.clock), None);
     rig.agent = testing::components(node, &rig.fake, Hollow::default());
     rig.mailbox = Arc::new(Mailbox::default());
