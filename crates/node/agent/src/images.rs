@@ -68,7 +68,7 @@ impl ImageManager {
         let local = local.map_err(|error| ImageError {
             reason: "ImageInspectError",
             message: error.to_string(),
-            retry_ms: Some(self.node.now_ms() + 1000),
+            retry_ms: Some(self.node.monotonic_ms() + 1000),
         })?;
         if let Some(image) = &local {
             self.pulled.used(&self.node, reference, image);
@@ -95,7 +95,7 @@ impl ImageManager {
                 };
                 let message = format!("Container image \"{reference}\" {cause}");
                 request.warning("ErrImageNeverPull", &message);
-                let retry_ms = Some(self.node.now_ms() + INITIAL_BACKOFF_MS);
+                let retry_ms = Some(self.node.monotonic_ms() + INITIAL_BACKOFF_MS);
                 Err(ImageError {
                     reason: "ErrImageNeverPull",
                     message,
@@ -111,7 +111,7 @@ impl ImageManager {
 pub struct ImageError {
     pub reason: &'static str,
     pub message: String,
-    /// When to try again, in Unix milliseconds. `None` if only a change of the pod can help.
+    /// When to try again, on the monotonic clock. `None` if only a change of the pod can help.
     pub retry_ms: Option<u64>,
 }
 
@@ -227,7 +227,7 @@ impl ImageRequest<'_> {
         let (images, pod, reference) = (self.images, self.pod, self.reference);
         let is_here = local.is_some();
         let preloaded = local.filter(|it| images.pulled.is_preloaded(&images.node, reference, it));
-        let now_ms = images.node.now_ms();
+        let now_ms = images.node.monotonic_ms();
         if let Some(failure) = images.pulls.back_off(pod.uid(), reference, now_ms) {
             let preloaded = self.use_preloaded(preloaded, &failure.reason);
             return preloaded.ok_or_else(|| self.backing_off(&failure));
@@ -238,7 +238,7 @@ impl ImageRequest<'_> {
                 let reason = format!("failed to pull image \"{reference}\": {error}");
                 if preloaded.is_some() && error.is_stall() {
                     // The pod's next containers and restarts should not wait for the registry again.
-                    let now_ms = images.node.now_ms();
+                    let now_ms = images.node.monotonic_ms();
                     images.pulls.failed(pod.uid(), reference, now_ms, &reason);
                 }
                 self.use_preloaded(preloaded, &reason)
@@ -378,7 +378,7 @@ impl ImageRequest<'_> {
         let message = format!("Failed to pull image \"{reference}\": {error}");
         self.warning("Failed", &message);
         self.warning("Failed", "Error: ErrImagePull");
-        let (uid, now_ms) = (self.pod.uid(), images.node.now_ms());
+        let (uid, now_ms) = (self.pod.uid(), images.node.monotonic_ms());
         images.pulls.failed(uid, reference, now_ms, &cause);
         ImageError {
             reason: "ErrImagePull",
@@ -391,7 +391,7 @@ impl ImageRequest<'_> {
     fn backing_off(&self, failure: &Failure) -> ImageError {
         let message = format!("Back-off pulling image \"{}\"", self.reference);
         self.normal("BackOff", &message);
-        let recheck_ms = self.images.node.now_ms() + RECHECK_MS;
+        let recheck_ms = self.images.node.monotonic_ms() + RECHECK_MS;
         ImageError {
             reason: "ImagePullBackOff",
             message: format!("{message}: ErrImagePull: {}", failure.reason),

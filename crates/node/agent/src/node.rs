@@ -105,4 +105,9 @@ impl NodeInfo {
     pub fn now_ms(&self) -> u64 {
         self.clock.unix_ms()
     }
+
+    /// The time for delays and deadlines, which does not jump when the machine's clock is set.
+    pub fn monotonic_ms(&self) -> u64 {
+        self.clock.monotonic().as_millis() as u64
+    }
 }

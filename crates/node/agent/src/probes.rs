@@ -132,7 +132,10 @@ async fn run(target: ProbeTarget, kind: ProbeKind, probe: Probe, mailbox: Arc<Ma
     let timeout = seconds(probe.timeout_seconds, 1);
     let failures = count(probe.failure_threshold, 3);
     let successes = count(probe.success_threshold, 1);
-    let age = || Duration::from_millis(target.node.now_ms().saturating_sub(target.started_ms));
+    let first_age = Duration::from_millis(target.node.now_ms().saturating_sub(target.started_ms));
+    // The wall clock is read only once, because it may be set meanwhile.
+    let since = Instant::now();
+    let age = || first_age + since.elapsed();
     let delay = first_check(kind, seconds(probe.initial_delay_seconds, 0), period);
     tokio::time::sleep(delay.saturating_sub(age())).await;
 

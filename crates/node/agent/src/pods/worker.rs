@@ -283,7 +283,7 @@ impl Worker {
 
     /// The monotonic clock, on which all delays and deadlines of the worker lie.
     fn now_ms(&self) -> u64 {
-        self.deps.node.clock.monotonic().as_millis() as u64
+        self.deps.node.monotonic_ms()
     }
 
     /// The wall clock, for times that are reported. It may be set back or forward at any moment.

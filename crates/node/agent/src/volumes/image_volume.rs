@@ -57,7 +57,7 @@ pub async fn ensure(
             return Err(ImageError {
                 reason: "CreateContainerError",
                 message: text,
-                retry_ms: Some(images.node.now_ms() + RETRY_MS),
+                retry_ms: Some(images.node.monotonic_ms() + RETRY_MS),
             });
         }
     }

@@ -97,9 +97,7 @@ impl Worker {
             reason: error.reason,
             message: error.message,
         };
-        // The image manager names a time on the wall clock.
-        let delay_ms = error.retry_ms.map(|at| at.saturating_sub(self.unix_ms()));
-        let at_ms = delay_ms.map_or(u64::MAX, |delay_ms| self.now_ms().saturating_add(delay_ms));
+        let at_ms = error.retry_ms.unwrap_or(u64::MAX);
         self.state.delay_start(spec, waiting, at_ms);
     }
 

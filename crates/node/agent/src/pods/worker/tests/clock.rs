@@ -76,3 +76,17 @@ async fn initial_delay_of_a_probe_ignores_the_wall_clock() {
         assert_eq!(rig.condition("Ready"), "True");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn pull_back_off_ignores_the_wall_clock() {
+    for step_ms in [-HOUR_MS, HOUR_MS] {
+        let mut rig = Rig::plain().await;
+        rig.fake.set_absent("img:1", true);
+        rig.advance(SECOND / 2).await;
+        set_clock(&rig, step_ms);
+        rig.advance(8 * SECOND).await;
+        assert_eq!(rig.count("pull"), 1);
+        rig.advance(4 * SECOND).await;
+        assert_eq!(rig.count("pull"), 2);
+    }
+}
