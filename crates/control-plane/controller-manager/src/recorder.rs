@@ -11,8 +11,8 @@ use kontiki_controllers::EventRecord;
 use kontiki_kinds::by_resource;
 use kontiki_kinds::core::event;
 use kontiki_registry::{Component, Ownership};
-use kontiki_state::Op;
-use serde_json::json;
+use kontiki_state::{Key, Op, Snapshot};
+use serde_json::{Value, json};
 
 /// The maximum number of distinct pending events. Further ones are dropped.
 const MAX_PENDING: usize = 4096;
@@ -141,10 +141,11 @@ impl NamedEvent {
             new["message"] = record.message.into();
             return writer.update(&event::KIND, &stored, new, None).await;
         }
-        let Some(kind) = by_resource(&record.involved.resource) else {
+        let Some(mut involved) = type_meta(writer.snapshot(), &record.involved) else {
             return Ok(Vec::new());
         };
-        let mut involved = json!({"apiVersion": kind.api_version(), "kind": kind.kind(), "name": &*record.involved.name, "uid": &*record.uid});
+        involved["name"] = json!(&*record.involved.name);
+        involved["uid"] = json!(&*record.uid);
         if !record.involved.namespace.is_empty() {
             involved["namespace"] = json!(&*record.involved.namespace);
         }
@@ -166,6 +167,15 @@ impl NamedEvent {
     }
 }
 
+/// The `apiVersion` and `kind` of an object. Those of a custom resource are only known while it exists.
+fn type_meta(snapshot: &Snapshot, key: &Key) -> Option<Value> {
+    if let Some(kind) = by_resource(&key.resource) {
+        return Some(json!({"apiVersion": kind.api_version(), "kind": kind.kind()}));
+    }
+    let object = snapshot.get(key)?.value();
+    Some(json!({"apiVersion": object["apiVersion"], "kind": object["kind"]}))
+}
+
 /// FNV-1a (64 bits) of the fields that identify an event.
 fn fingerprint(component: &str, record: &EventRecord, message: &str) -> u64 {
     let parts = [
@@ -184,10 +194,26 @@ fn fingerprint(component: &str, record: &EventRecord, message: &str) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_base::resources::REPLICA_SETS;
-    use kontiki_state::Key;
+    use kontiki_base::resources::{HTTP_ROUTES, REPLICA_SETS};
+    use kontiki_state::{Command, Header, Proposal, Store};
 
     use super::*;
+
+    #[test]
+    fn events_can_involve_custom_resources() {
+        let (store, key) = (Store::default(), Key::new(HTTP_ROUTES, "default", "web"));
+        let expected = json!({"apiVersion": "gateway.networking.k8s.io/v1", "kind": "HTTPRoute"});
+        let mut route = expected.clone();
+        route["metadata"] = json!({"name": "web", "namespace": "default"});
+        let create = Op::Create {
+            key: key.clone(),
+            header: Header::default(),
+            bytes: route.to_string().into(),
+        };
+        let proposals = vec![Proposal::batch(vec![create])];
+        store.apply(1, 1, &Command::Batch { proposals });
+        assert_eq!(type_meta(&store.snapshot(), &key), Some(expected));
+    }
 
     #[test]
     fn similar_events_are_aggregated() {
