@@ -298,6 +298,8 @@ async fn an_external_service_admits_requests() {
         ("/loop", "auth-url=http://$host/loop"),
         ("/gone", "auth-url=http://gone.d.svc/auth"),
         ("/node", own_pod.as_str()),
+        // Only the resolver turns this name into a loopback address.
+        ("/name", own_pod.replace("127.0.0.1", "127.1").as_str()),
     ])
     .await;
     let forged = [
@@ -317,7 +319,12 @@ async fn an_external_service_admits_requests() {
         summary(&site.get("/b?q=1", &[]).await, &["location"]),
         "302 https://a.io/start?rd=http://a.io%2Fb%3Fq%3D1"
     );
-    for (path, expected) in [("/loop", 500), ("/gone", 500), ("/node", 503)] {
+    for (path, expected) in [
+        ("/loop", 500),
+        ("/gone", 500),
+        ("/node", 503),
+        ("/name", 500),
+    ] {
         assert_eq!(site.get(path, &forged).await.status(), expected, "{path}");
     }
 }
@@ -417,6 +424,21 @@ async fn a_silent_pod_times_out() {
     // On a very slow machine, the time-out may strike before the headers.
     let stalled = site.get("/stall", &[]).await;
     assert!(stalled.status() == 504 || stalled.into_body().collect().await.is_err());
+}
+
+#[tokio::test]
+async fn a_silent_tunnel_is_closed() {
+    let site = Site::with_pods(&[("/", "proxy-read-timeout=1")], vec![pod().await]).await;
+    let headers = [("connection", "upgrade"), ("upgrade", "echo")];
+    let response = loop {
+        // On a very slow machine, the time-out may strike before the upgrade.
+        let response = site.get("/", &headers).await;
+        if response.status() != StatusCode::GATEWAY_TIMEOUT {
+            break response;
+        }
+    };
+    let mut stream = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+    assert_eq!(stream.read(&mut [0]).await.unwrap(), 0);
 }
 
 /// The connection is in memory, so that the paused clock only advances when all tasks wait for it.
