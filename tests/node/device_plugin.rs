@@ -14,6 +14,8 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_tests::{Kubectl, LocalCluster, eventually};
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 use nix::sys::signal::Signal;
 use prost::Message;
 use serde_json::{Value, json};
@@ -158,6 +160,16 @@ async fn handle(
     Ok(response.body(StreamBody::new(frames.map(Ok))).unwrap())
 }
 
+/// Gives this thread, and the processes that it starts, an empty kubelet directory. Only one agent of a machine can serve the real
+/// one. The engine does not see the agent's mounts then, so pods must have no volumes.
+fn use_private_kubelet_dir() {
+    let (dir, none) = (Path::new(DIR).parent().unwrap(), None::<&str>);
+    std::fs::create_dir_all(dir).unwrap();
+    unshare(CloneFlags::CLONE_NEWNS).unwrap();
+    mount(none, "/", none, MsFlags::MS_SLAVE | MsFlags::MS_REC, none).unwrap();
+    mount(Some("tmpfs"), dir, Some("tmpfs"), MsFlags::empty(), none).unwrap();
+}
+
 /// Starts the plugin and registers it, as a real one does whenever there is a new `kubelet.sock`.
 async fn start_plugin(cluster: &LocalCluster) {
     let to_agent = eventually("the cluster's agent serves kubelet.sock", || async {
@@ -206,8 +218,8 @@ async fn create(kubectl: &Kubectl, name: &str, node: Option<&str>) {
         "name": "main", "image": IMAGE, "command": ["/bin/busybox", "sleep", "900"],
         "resources": {"limits": {RESOURCE: "1"}},
     });
-    let spec =
-        json!({"nodeName": node, "terminationGracePeriodSeconds": 1, "containers": [container]});
+    let spec = json!({"nodeName": node, "terminationGracePeriodSeconds": 1, "automountServiceAccountToken": false,
+        "containers": [container]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name}, "spec": spec});
     kubectl.apply(&pod.to_string()).await.unwrap();
 }
@@ -234,6 +246,7 @@ async fn devices_of(kubectl: &Kubectl, name: &str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn device_plugin_provides_each_device_to_one_pod_across_agent_restarts() {
     load_busybox();
+    use_private_kubelet_dir();
     let cluster = LocalCluster::up(1, 1);
     let kubectl = cluster.kubectl();
     start_plugin(&cluster).await;
