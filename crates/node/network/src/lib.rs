@@ -150,6 +150,8 @@ pub struct PodAttachment {
     pub address: Option<Ipv4Addr>,
     /// They stay open until the pod's address is released.
     pub host_ports: Vec<HostPort>,
+    /// Whether its sysctls turn IPv6 off, so that it gets no `::1`.
+    pub disables_ipv6: bool,
 }
 
 pub trait PodNetwork: Send + Sync + 'static {

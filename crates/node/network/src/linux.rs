@@ -301,6 +301,7 @@ impl Linux {
             gateway: Ipam::gateway(network.pod_cidr),
             ipv6: self.ipv6_address(address).zip(gateway),
             mtu: self.pod_links.mtu(),
+            has_ipv6_loopback: !attachment.disables_ipv6,
         };
         match (namespace::has(attachment.pid, &plan).await?, plan.ipv6) {
             (PodLinkState::Missing, _) => {

@@ -254,11 +254,24 @@ fn port_53_passes_between_the_machine_and_host_ports() {
 }
 
 #[test]
-fn pod_has_the_ipv6_loopback_address() {
+fn pod_has_the_ipv6_loopback_address_unless_it_disables_ipv6() {
     in_new_namespace(|| {
         let (agent, pod) = (Agent::start(), Pod::new());
         agent.attach(&pod, 2, false);
         let socket = pod.bind(Ipv6Addr::LOCALHOST);
         assert_arrives(b"1.", &socket, (Ipv6Addr::LOCALHOST, PORT), &socket);
+
+        let other = Pod::new();
+        let attachment = PodAttachment {
+            pod_uid: "3".into(),
+            pid: other.0.id(),
+            address: Some(ipv4(3)),
+            disables_ipv6: true,
+            ..PodAttachment::default()
+        };
+        let attaching = agent.network.attach(&attachment);
+        agent.executor.block_on(attaching).unwrap();
+        let addresses = std::fs::read_to_string(format!("/proc/{}/net/if_inet6", other.0.id()));
+        assert!(!addresses.unwrap().lines().any(|line| line.ends_with(" lo")));
     });
 }

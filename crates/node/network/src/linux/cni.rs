@@ -126,7 +126,9 @@ impl Plugins {
         for record_path in self.records(pod_uid) {
             self.remove(&record_path).await?;
         }
-        super::namespace::add_ipv6_loopback(attachment.pid).await?;
+        if !attachment.disables_ipv6 {
+            super::namespace::add_ipv6_loopback(attachment.pid).await?;
+        }
         let network = request::network(&self.paths.config_dir)?;
         let mut record = json!({
             "sandbox": sandbox, "network": network, "ports": request::ports(&attachment.host_ports),

@@ -34,6 +34,7 @@ pub struct Plan {
     /// The pod's and the bridge's IPv6 addresses, on a dual-stack node.
     pub ipv6: Option<(Ipv6Addr, Ipv6Addr)>,
     pub mtu: u32,
+    pub has_ipv6_loopback: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -94,7 +95,9 @@ pub async fn connect(pid: u32, plan: Plan) -> Result<()> {
             }
         }
         up(&handle, "lo").await?;
-        enable_ipv6_on_loopback();
+        if plan.has_ipv6_loopback {
+            enable_ipv6_on_loopback();
+        }
         let index = up(&handle, POD_LINK).await?;
         links::add_address(&handle, index, plan.address.into(), 32).await?;
         let gateway = RouteMessageBuilder::<Ipv4Addr>::new()

@@ -152,6 +152,7 @@ impl Worker {
             pid,
             address,
             host_ports: host_ports(&self.pod),
+            disables_ipv6: disables_ipv6(&self.pod),
         };
         if self.deps.cache.has_policies() {
             // The pod's address is known now, so apply policies before any container runs.
@@ -265,6 +266,20 @@ impl Worker {
         self.connected = Some(id);
         Ok(())
     }
+}
+
+/// Whether a pod's sysctls turn IPv6 off on its loopback interface.
+fn disables_ipv6(pod: &Pod) -> bool {
+    let context = pod.spec().security_context.iter();
+    let mut sysctls = context.flat_map(|it| it.sysctls.iter().flatten());
+    sysctls.any(|sysctl| {
+        let parts: Vec<&str> = sysctl.name.split(['.', '/']).collect();
+        let is_switch = matches!(
+            parts[..],
+            ["net", "ipv6", "conf", "all" | "lo", "disable_ipv6"]
+        );
+        is_switch && sysctl.value != "0"
+    })
 }
 
 /// The host ports of a pod. Pods in the host's network open their ports themselves.
