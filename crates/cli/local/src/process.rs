@@ -16,7 +16,7 @@ use nix::unistd::Pid;
 
 use super::layout::Layout;
 
-/// The process name in `/proc/PID/stat`.
+/// The beginning of the process name in `/proc/PID/stat`. A downloaded binary may have a longer name, such as `kontiki-0.1.0`.
 const PROGRAM: &str = "kontiki";
 
 /// Environment variable that tells a server or agent to leave its parent's session.
@@ -87,8 +87,8 @@ impl Process {
         files::write_private(&self.pid_file, format!("{pid}\n").as_bytes())
     }
 
-    /// The pid, if the process is running and the pid has not been reused by another program. An exiting process has no command
-    /// line but may still hold its ports, so it counts as running until its last thread is gone.
+    /// The pid, if the process is running and the pid has not been reused by another program. A process has no command line while
+    /// it starts or exits, but may hold its ports, so it counts as running until its last thread is gone.
     pub fn pid(&self) -> Option<Pid> {
         let pid = fs::read_to_string(&self.pid_file).ok()?;
         let pid: i32 = pid.trim().parse().ok()?;
@@ -98,7 +98,7 @@ impl Process {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
         let (name, rest) = stat.rsplit_once(") ")?;
         let is_ours = if command.is_empty() {
-            name.ends_with(&format!("({PROGRAM}"))
+            name.contains(&format!("({PROGRAM}"))
         } else {
             command.contains(&*config)
         };
