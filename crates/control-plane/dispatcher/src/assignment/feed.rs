@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::sync::{Notify, broadcast};
 
 use crate::assignment::ingress::IngressRoutes;
-use crate::assignment::{change, removal, subscribe_all};
+use crate::assignment::{change, probed, removal, subscribe_all};
 
 /// Resources that go to every node, in the order of a complete assignment: the largest last.
 const RESOURCES: [&ResourceId; 3] = [SERVICES, ENDPOINT_SLICES, NODES];
@@ -145,18 +145,22 @@ fn shared_json(object: &Object) -> Bytes {
 
 struct RouteJson(Bytes);
 
-/// The name, pod CIDRs and addresses of a node: enough for a route, and unaffected by heartbeats and most conditions.
+/// The name, pod CIDRs and addresses of a node: enough for a route. Every change goes to all nodes, so heartbeats and conditions
+/// are left out, except that a node that answers probes is marked as ready.
 fn route_json(node: &Object) -> Bytes {
     let Ok(route) = node.project(|node| {
         let value = node.value();
         let take = |pointer: &str| value.pointer(pointer);
-        let route = json!({
+        let mut route = json!({
             "apiVersion": "v1",
             "kind": "Node",
             "metadata": {"name": take("/metadata/name"), "uid": take("/metadata/uid"), "annotations": crate::announcement::for_peers(&value)},
             "spec": {"podCIDR": take("/spec/podCIDR"), "podCIDRs": take("/spec/podCIDRs")},
-            "status": {"addresses": take("/status/addresses"), "conditions": super::probed::conditions(&value)},
+            "status": {"addresses": take("/status/addresses")},
         });
+        if probed::answers_probes(&value) {
+            route["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
+        }
         Ok::<_, Infallible>(RouteJson(route.to_string().into()))
     });
     route.0.clone()

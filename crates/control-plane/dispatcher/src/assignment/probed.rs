@@ -1,23 +1,23 @@
 //! Tells agents which other nodes answer probes of the pod network, so that silence of the others raises no alarm.
 
 use kontiki_routes::reachability::pod_network_condition;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-/// The `status.conditions` of a node as other nodes see them: `Ready` if it is ready and answers probes, and otherwise none.
-/// They change so seldom because every change is sent to all nodes.
-pub(crate) fn conditions(node: &Value) -> Value {
+/// Whether a stored Node is ready, and has an agent that probes.
+pub(crate) fn answers_probes(node: &Value) -> bool {
     let mut all = node["status"]["conditions"]
         .as_array()
         .into_iter()
         .flatten();
     let is_ready = all.any(|it| it["type"] == "Ready" && it["status"] == "True");
     let probes = pod_network_condition(node).is_some_and(|it| it["status"] != "Unknown");
-    json!((is_ready && probes).then(|| [json!({"type": "Ready", "status": "True"})]))
+    is_ready && probes
 }
 
 #[cfg(test)]
 mod tests {
     use kontiki_routes::reachability::POD_NETWORK_CONDITION;
+    use serde_json::json;
 
     use super::*;
 
@@ -36,9 +36,9 @@ mod tests {
                 {"type": "Ready", "status": ready, "lastHeartbeatTime": "t2"},
                 {"type": POD_NETWORK_CONDITION, "status": reachable, "lastHeartbeatTime": reported},
             ]}});
-            assert_eq!(conditions(&node).is_array(), is_marked, "{node}");
+            assert_eq!(answers_probes(&node), is_marked, "{node}");
         }
         let old = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
-        assert!(conditions(&old).is_null());
+        assert!(!answers_probes(&old));
     }
 }
