@@ -229,7 +229,7 @@ impl NetworkSyncer {
         let Some(desired) = services::network(&self.network) else {
             return Ok(());
         };
-        if self.configured.as_ref() == Some(&desired) {
+        if self.is_synced && self.configured.as_ref() == Some(&desired) {
             return Ok(());
         }
         let outcome = self.network.pod_network.configure(desired.clone()).await;

@@ -170,6 +170,7 @@ impl Linux {
             // IPv6 is not supported with CNI plugins, which would have to assign those addresses too.
             network.ipv6 = None;
         }
+        host::align_local_peers(&mut network, &host::bridge_addresses());
         self.connect_machine(&network).await?;
         let ipv6 = network.ipv6.as_ref().map(|ipv6| ipv6.pod_cidr);
         self.ipam.lock().set_cidr(network.pod_cidr, ipv6);

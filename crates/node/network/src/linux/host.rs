@@ -17,7 +17,8 @@ use rtnetlink::{Handle, RouteMessageBuilder};
 pub(super) use self::choice::is_own_interface;
 use self::choice::{Choice, DefaultRoute, InterfaceAddress, candidates};
 use super::{connect, errno, kernel};
-use crate::{Address, Result};
+use crate::ipam::Ipam;
+use crate::{Address, NodeNetwork, Result};
 
 /// While the addresses stay the same, routes are only read at every tenth poll, because there is one for each node.
 const ROUTES_EVERY: u64 = 10;
@@ -73,6 +74,24 @@ impl AddressDetector {
 /// Whether an address belongs to this machine, which is the case if a socket can be bound to it.
 pub fn has_address(ip: IpAddr) -> bool {
     UdpSocket::bind((ip, 0)).is_ok()
+}
+
+/// The addresses of the bridges of all nodes on this machine.
+pub(super) fn bridge_addresses() -> Vec<Ipv4Addr> {
+    let all = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    all.filter(|it| it.interface_name.starts_with("ktk"))
+        .filter_map(|it| Some(it.address?.as_sockaddr_in()?.ip()))
+        .collect()
+}
+
+/// Gives the peers whose bridges are on this machine this node's address, which is how the network recognizes them. Their
+/// agents may have chosen another of the machine's addresses, or have not noticed a change yet.
+pub(super) fn align_local_peers(network: &mut NodeNetwork, bridges: &[Ipv4Addr]) {
+    for peer in &mut network.peers {
+        if bridges.contains(&Ipam::gateway(peer.pod_cidr)) {
+            peer.node_ip = network.node_ip;
+        }
+    }
 }
 
 /// The addresses that another machine or a pod could be sent to, in the kernel's order.
@@ -186,4 +205,32 @@ fn next_hops(route: &RouteMessage, is_ipv4: bool) -> impl Iterator<Item = Defaul
         metric,
         source,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Cidr, Peer};
+
+    #[test]
+    fn peer_with_a_bridge_on_this_machine_is_local_whatever_its_address() {
+        let peer = |idx: u8| Peer {
+            pod_cidr: Cidr::new(Ipv4Addr::new(10, 244, idx, 0), 24),
+            node_ip: Ipv4Addr::new(192, 0, 2, idx),
+            ipv6: None,
+            announcement: None,
+        };
+        let mut network = NodeNetwork {
+            pod_cidr: peer(1).pod_cidr,
+            cluster_cidr: "10.244.0.0/16".parse().unwrap(),
+            service_cidr: "10.96.0.0/16".parse().unwrap(),
+            dns_ip: Ipv4Addr::new(10, 96, 0, 10),
+            domain: "cluster.local".into(),
+            node_ip: peer(1).node_ip,
+            peers: vec![peer(2), peer(3)],
+            ipv6: None,
+        };
+        align_local_peers(&mut network, &[Ipv4Addr::new(10, 244, 2, 1)]);
+        assert_eq!(network.elsewhere().collect::<Vec<_>>(), [&peer(3)]);
+    }
 }

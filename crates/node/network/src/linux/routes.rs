@@ -8,7 +8,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use futures::TryStreamExt as _;
 use nix::errno::Errno;
 use rtnetlink::packet_route::AddressFamily;
-use rtnetlink::packet_route::address::{AddressAttribute, AddressMessage};
+use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
@@ -260,44 +260,4 @@ pub fn local(attribute: &AddressAttribute) -> Option<IpAddr> {
         AddressAttribute::Address(IpAddr::V6(address)) => Some((*address).into()),
         _ => None,
     }
-}
-
-fn is_reachable(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => !address.is_loopback(),
-        IpAddr::V6(address) => !(address.is_loopback() || address.is_unicast_link_local()),
-    }
-}
-
-/// The machine's own address towards the default route, or the first one that others can reach.
-pub async fn default_address<A: Address>() -> Result<Option<A>> {
-    let handle = super::connect()?;
-    // A socket carries one dump at a time, so read each to its end before the next.
-    let routes = handle.route().get(all::<A>()).execute();
-    let routes: Vec<RouteMessage> = routes
-        .try_collect()
-        .await
-        .map_err(|error| kernel("list routes", &error))?;
-    let default = routes
-        .iter()
-        .filter(|route| route.header.destination_prefix_length == 0);
-    let default_link = default
-        .flat_map(|route| &route.attributes)
-        .find_map(|attribute| match attribute {
-            RouteAttribute::Oif(index) => Some(*index),
-            _ => None,
-        });
-    let addresses = handle.address().get().execute();
-    let addresses: Vec<AddressMessage> = addresses
-        .try_collect()
-        .await
-        .map_err(|error| kernel("list addresses", &error))?;
-    let candidates = addresses.iter().flat_map(|found| {
-        let is_elsewhere = Some(found.header.index) != default_link;
-        let ips = found.attributes.iter().filter_map(local);
-        ips.filter(|ip| is_reachable(*ip))
-            .filter_map(move |ip| Some((is_elsewhere, A::from_ip(ip)?)))
-    });
-    let best = candidates.min_by_key(|(is_elsewhere, _)| *is_elsewhere);
-    Ok(best.map(|(_, address)| address))
 }
