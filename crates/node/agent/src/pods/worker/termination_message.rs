@@ -1,6 +1,6 @@
 //! Termination messages: what containers leave in a file, or at the end of their log, for the pod's status.
 
-use std::io::Read as _;
+use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -30,7 +30,7 @@ impl Worker {
         let file = spec::message_file(&self.deps.node, &self.pod, name, found.attempt());
         let n_containers = self.pod.init_containers().len() + self.pod.spec().containers.len();
         let max_bytes = POD_MESSAGES_BYTES / n_containers.max(1);
-        let message = first_bytes(&file, MESSAGE_BYTES.min(max_bytes)).unwrap_or_default();
+        let message = read_message(&file, MESSAGE_BYTES.min(max_bytes)).unwrap_or_default();
         let policy = spec.termination_message_policy.as_deref();
         let failed = found.exit_code() != Some(0);
         if message.is_empty() && failed && policy == Some("FallbackToLogsOnError") {
@@ -66,13 +66,31 @@ pub(super) fn written_message(node: &NodeInfo, pod_uid: &str, found: &Container)
     let mut pod = Pod::default();
     pod.metadata.uid = Some(pod_uid.to_owned());
     let file = spec::message_file(node, &pod, found.container(), found.attempt());
-    String::from_utf8_lossy(&first_bytes(&file, MESSAGE_BYTES).unwrap_or_default()).into_owned()
+    String::from_utf8_lossy(&read_message(&file, MESSAGE_BYTES).unwrap_or_default()).into_owned()
 }
 
-/// Reads the beginning of a file. A container may write termination messages of any size.
-fn first_bytes(file: &Path, max_bytes: usize) -> std::io::Result<Vec<u8>> {
+/// Reads a message, which a container may write in any size. Like a kubelet, this keeps the file's last [`MESSAGE_BYTES`], and
+/// of those the first `max_bytes`.
+fn read_message(file: &Path, max_bytes: usize) -> std::io::Result<Vec<u8>> {
     let mut message = Vec::new();
-    let file = std::fs::File::open(file)?;
+    let mut file = std::fs::File::open(file)?;
+    let start = file.metadata()?.len().saturating_sub(MESSAGE_BYTES as u64);
+    file.seek(SeekFrom::Start(start))?;
     file.take(max_bytes as u64).read_to_end(&mut message)?;
     Ok(message)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::TempDir;
+
+    #[test]
+    fn long_message_keeps_its_end() {
+        let dir = TempDir::new();
+        let file = dir.join("message");
+        std::fs::write(&file, "x".repeat(2 * MESSAGE_BYTES) + "the cause").unwrap();
+        let message = read_message(&file, MESSAGE_BYTES).unwrap();
+        assert!(message.len() == MESSAGE_BYTES && message.ends_with(b"the cause"));
+    }
 }
