@@ -9,6 +9,7 @@ use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -23,7 +24,7 @@ const OFFLINE_PROGRAM: &str = "firewall-offline-cmd";
 const TRUSTED: &str = "trusted";
 const RECORD_FILE: &str = "firewalld.json";
 const RECORD_VERSION: u32 = 1;
-/// How often unchanged entries are made again, in case somebody has removed them. Each call starts a Python interpreter.
+/// How often unchanged entries are looked for, in case somebody has removed them.
 const RECHECK_PERIOD: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,7 +43,7 @@ struct Entry {
 }
 
 impl Entry {
-    /// The arguments that `add`, `remove` or `query` the entry.
+    /// The arguments that `add` or `remove` the entry.
     fn arguments(&self, verb: &str) -> [String; 2] {
         let kind = match self.kind {
             Kind::Interface => "interface",
@@ -55,16 +56,10 @@ impl Entry {
         ]
     }
 
-    async fn is_permanent(&self) -> Result<bool> {
-        let [zone, query] = self.arguments("query");
-        let outcome = run(PROGRAM, &["--permanent", &zone, &query]).await?;
-        Ok(outcome.is_some_and(|it| it.is_success))
-    }
-
-    async fn add(&self) -> Result<()> {
+    async fn add(&self, is_permanent: bool) -> Result<()> {
         let [zone, add] = self.arguments("add");
-        require(PROGRAM, &[&zone, &add]).await?;
-        require(PROGRAM, &["--permanent", &zone, &add])
+        let arguments = ["--permanent", &zone, &add];
+        require(PROGRAM, &arguments[usize::from(!is_permanent)..])
             .await
             .map(drop)
     }
@@ -110,11 +105,28 @@ impl Firewalld {
         }
         self.opened = None;
         self.load()?;
-        let desired = entries(openings, &zones(openings).await?);
+        // Each call starts a Python interpreter while Services wait, so only what is missing costs further calls.
+        let (running, permanent) = futures::try_join!(
+            require(PROGRAM, &["--list-all-zones"]),
+            require(PROGRAM, &["--permanent", "--list-all-zones"]),
+        )?;
+        let (running, permanent) = (parse_zones(&running), parse_zones(&permanent));
+        let desired = entries(openings, &uplink_zones(openings, &running).await?);
+        // Recorded first, so that a crash leaves nothing behind that a purge would miss. Interfaces are this node's own anyway.
+        let is_ours = |it: &&Entry| it.kind == Kind::Interface || !permanent.contains(it);
+        let n_recorded = self.added.len();
+        self.added.extend(desired.iter().filter(is_ours).cloned());
+        if self.added.len() > n_recorded {
+            self.save()?;
+        }
         // One entry that is refused, such as a source that belongs to another zone, must not keep out the others.
         let mut outcome = Ok(());
-        for entry in &desired {
-            outcome = outcome.and(self.add(entry).await);
+        for (present, is_permanent) in [(&running, false), (&permanent, true)] {
+            let additions = desired.difference(present).map(|it| it.add(is_permanent));
+            outcome = join_all(additions)
+                .await
+                .into_iter()
+                .fold(outcome, Result::and);
         }
         for entry in &(&self.added - &desired) {
             entry.remove().await?;
@@ -124,20 +136,6 @@ impl Firewalld {
         outcome?;
         self.opened = Some((openings.clone(), handle, Instant::now()));
         Ok(())
-    }
-
-    async fn add(&mut self, entry: &Entry) -> Result<()> {
-        if !self.added.contains(entry) {
-            // The names of interfaces are this node's own.
-            if entry.kind != Kind::Interface && entry.is_permanent().await? {
-                let [zone, add] = entry.arguments("add");
-                return require(PROGRAM, &[&zone, &add]).await.map(drop);
-            }
-            // Recorded first, so that a crash leaves nothing behind that a purge would miss.
-            self.added.insert(entry.clone());
-            self.save()?;
-        }
-        entry.add().await
     }
 
     pub async fn remove(&mut self, is_running: bool) -> Result<()> {
@@ -204,25 +202,49 @@ impl Firewalld {
     }
 }
 
+/// The entries in the output of `--list-all-zones`, in which each zone's name is followed by indented lists.
+fn parse_zones(listing: &str) -> BTreeSet<Entry> {
+    let mut entries = BTreeSet::new();
+    let mut zone = "";
+    for line in listing.lines() {
+        let mut words = line.split_whitespace();
+        let kind = match words.next() {
+            Some(name) if line.starts_with(name) => {
+                zone = name;
+                continue;
+            }
+            Some("interfaces:") => Kind::Interface,
+            Some("sources:") => Kind::Source,
+            Some("ports:") => Kind::Port,
+            _ => continue,
+        };
+        entries.extend(words.map(|value| Entry {
+            zone: zone.to_owned(),
+            kind,
+            value: value.to_owned(),
+        }));
+    }
+    entries
+}
+
 /// The zones in which the tunnels' packets arrive.
-async fn zones(openings: &Openings) -> Result<BTreeSet<String>> {
-    let mut zones = BTreeSet::new();
+async fn uplink_zones(openings: &Openings, running: &BTreeSet<Entry>) -> Result<BTreeSet<String>> {
     if openings.udp_ports.is_empty() {
-        return Ok(zones);
+        return Ok(BTreeSet::new());
     }
-    let mut needs_default = openings.uplinks.is_empty();
-    for link in &openings.uplinks {
-        let outcome = run(PROGRAM, &[&format!("--get-zone-of-interface={link}")]).await?;
-        match outcome.filter(|it| it.is_success) {
-            Some(zone) => drop(zones.insert(zone.stdout.trim().to_owned())),
-            None => needs_default = true,
-        }
-    }
-    if needs_default {
+    let is_uplink =
+        |it: &&Entry| it.kind == Kind::Interface && openings.uplinks.contains(&it.value);
+    let mut zones: Vec<String> = running
+        .iter()
+        .filter(is_uplink)
+        .map(|it| it.zone.clone())
+        .collect();
+    // A link that is in no zone belongs to the default one.
+    if zones.len() < openings.uplinks.len().max(1) {
         let zone = require(PROGRAM, &["--get-default-zone"]).await?;
-        zones.insert(zone.trim().to_owned());
+        zones.push(zone.trim().to_owned());
     }
-    Ok(zones)
+    Ok(zones.into_iter().collect())
 }
 
 fn entries(openings: &Openings, uplink_zones: &BTreeSet<String>) -> BTreeSet<Entry> {
@@ -278,6 +300,31 @@ mod tests {
         let more = &entries(&openings(true), &zones) - &entries(&openings(false), &zones);
         let more: Vec<_> = more.iter().map(|entry| entry.arguments("add")).collect();
         assert_eq!(more, [["--zone=trusted", "--add-source=10.244.0.0/16"]]);
+    }
+
+    #[tokio::test]
+    async fn ports_are_opened_in_the_zone_of_the_uplink() {
+        let listing = "public (default)\n  interfaces: \n  ports: 22/tcp 8472/udp\n  source-ports: 1/udp\n\n\
+            work (active)\n  interfaces: eth0 eth1\n  sources: fd00::/56\n  rich rules: \n\trule accept\n";
+        let running = parse_zones(listing);
+        let found: Vec<String> = running
+            .iter()
+            .map(|it| it.arguments("add").join(" "))
+            .collect();
+        let expected = [
+            "--zone=public --add-port=22/tcp",
+            "--zone=public --add-port=8472/udp",
+            "--zone=work --add-interface=eth0",
+            "--zone=work --add-interface=eth1",
+            "--zone=work --add-source=fd00::/56",
+        ];
+        assert_eq!(found, expected);
+        let openings = Openings {
+            uplinks: vec!["eth1".into()],
+            ..openings(false)
+        };
+        let zones = uplink_zones(&openings, &running).await.unwrap();
+        assert_eq!(zones, BTreeSet::from(["work".to_owned()]));
     }
 
     #[test]

@@ -416,7 +416,9 @@ impl Mesh {
                 .iter()
                 .map(|link| link.name.clone())
                 .collect(),
-            has_other_links: has_routes,
+            // With this backend, a peer can change to a route at any time.
+            has_other_links: has_routes
+                || self.backend == Backend::Routes && network.elsewhere().next().is_some(),
             ipv4: Some(Pods {
                 cluster_cidr: network.cluster_cidr,
                 gateway: Some(Ipam::gateway(network.pod_cidr)),
