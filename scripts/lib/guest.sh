@@ -4,7 +4,7 @@ set -euo pipefail
 
 export KUBECONFIG=/var/lib/kontiki/server/kubeconfig
 # An emulated processor is ten to twenty times slower than the real one.
-WAIT_SECONDS=300
+WAIT_SECONDS=600
 IMAGE=busybox:guest
 NODE_1=10.0.2.15
 NODE_2=10.0.2.20
