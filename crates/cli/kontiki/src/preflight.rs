@@ -40,6 +40,8 @@ pub struct Findings {
     problems: Vec<String>,
     /// Problems that never prevent a start.
     tolerated: Vec<String>,
+    /// Valid settings that will probably not do what the user wants.
+    warnings: Vec<String>,
     log_filter: String,
     /// `None` if the process keeps nothing there.
     data_dir: Option<PathBuf>,
@@ -74,6 +76,16 @@ pub fn server(config: &ServerConfig) -> Findings {
         let value = config.peer_listen.to_string();
         findings.add("peer-listen", &value, "must use another port than listen");
     }
+    if config.advertise.is_empty()
+        && config.listen.ip().is_unspecified()
+        && kontiki_config::primary_address().is_loopback()
+    {
+        findings.warnings.push(
+            "this machine has no default route, so its address cannot be detected; \
+             set advertise and advertise-peer, or pods and other replicas may not reach this one"
+                .to_owned(),
+        );
+    }
     if config.node_port_first == 0 {
         findings.add("node-port-first", "0", "must be at least 1");
     }
@@ -81,6 +93,19 @@ pub fn server(config: &ServerConfig) -> Findings {
     findings.replicas(&[], config.join.as_ref());
     findings.initial_members(config);
     findings
+}
+
+/// Checks the networks of a new local cluster, so that a mistake is found before the cluster's files exist.
+pub fn networks(cluster_cidr: &str, service_cidr: &str) -> Result<()> {
+    let config = ServerConfig {
+        cluster_cidr: cluster_cidr.to_owned(),
+        service_cidr: service_cidr.to_owned(),
+        ..ServerConfig::default()
+    };
+    let mut findings = Findings::default();
+    findings.networks(&config);
+    findings.ensure_valid()?;
+    config.complete().map(drop)
 }
 
 /// Checks the config of a node. A cleanup is never refused.
@@ -94,10 +119,26 @@ pub fn agent(config: &AgentConfig, is_cleanup: bool) -> Findings {
             findings.check(key, &address.to_string(), check_ip(address));
         }
     }
+    if let Some(name) = &config.node_interface {
+        findings.check("node-interface", name, check_interface(name));
+        if config.node_address.is_some() {
+            findings.add(
+                "node-interface",
+                name,
+                "cannot be combined with node-address",
+            );
+        }
+    }
     if config.ingress_http_port != 0 && config.ingress_http_port == config.ingress_https_port {
         let value = config.ingress_https_port.to_string();
         let reason = "must differ from ingress-http-port";
         findings.add("ingress-https-port", &value, reason);
+    }
+    if let Some(path) = config.resolv_conf.as_deref().filter(|_| !is_cleanup)
+        && let Err(error) = kontiki_network::resolv_conf::ResolvConf::read(path)
+    {
+        let value = path.display().to_string();
+        findings.add("resolv-conf", &value, &error.cause.to_string());
     }
     if is_cleanup || config.hollow > 0 {
         findings.data_dir = None;
@@ -113,6 +154,15 @@ pub fn gateway(config: &GatewayConfig) -> Findings {
     findings.listen("listen", config.listen);
     findings.hosts(&config.hosts);
     findings
+}
+
+/// The kernel's rules for the name of an interface.
+fn check_interface(name: &str) -> Result<(), &'static str> {
+    let is_forbidden = |it: char| it.is_whitespace() || it == '/' || it == ':';
+    if (1..nix::libc::IFNAMSIZ).contains(&name.len()) && !name.contains(is_forbidden) {
+        return Ok(());
+    }
+    Err("must be the name of one interface, such as eth0")
 }
 
 fn share_a_port(a: SocketAddr, b: SocketAddr) -> bool {
@@ -162,6 +212,9 @@ impl Findings {
             tracing::error!(
                 "{problem}; starting anyway, because the cluster may have run with this value before"
             );
+        }
+        for warning in &self.warnings {
+            tracing::warn!("{warning}");
         }
         if let Some(dir) = self.data_dir
             && is_clean
@@ -337,6 +390,13 @@ mod tests {
         let found = problems(agent(&config, false));
         assert!(found.contains("servers"), "{found}");
         assert!(found.contains("node-address"), "{found}");
+        for text in [
+            "node-interface = 'eth0 eth1'",
+            "node-interface = 'eth0'\nnode-address = '192.0.2.1'",
+        ] {
+            let found = problems(agent(&toml::from_str(text).unwrap(), false));
+            assert!(found.starts_with("invalid node-interface"), "{found}");
+        }
         let config = toml::from_str("servers = ['https://a:1']\nhosts = ['a b']").unwrap();
         let found = problems(gateway(&config));
         assert!(found.contains("servers"), "{found}");

@@ -1,6 +1,5 @@
 //! Builds the components of an agent, and hands each of them the others that it uses.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -8,15 +7,17 @@ use kontiki_base::clock::SharedClock;
 use kontiki_base::random::Random;
 use kontiki_network::PodNetwork;
 use kontiki_network::hollow::Hollow;
-use kontiki_network::linux::{Linux, routes};
+use kontiki_network::linux::Linux;
 use kontiki_runtime::Runtime;
 use tokio::sync::watch;
 
 use crate::cache::ObjectCache;
+use crate::cgroups::Cgroups;
 use crate::config::{AgentConfig, Capacity, NetworkConfig, Threshold};
 use crate::containers::log_links::{self, LogLinks};
 use crate::csi::{self, CsiDrivers, PluginWatcher};
 use crate::devices::DraDrivers;
+use crate::devices::plugins::DevicePlugins;
 use crate::error::Error;
 use crate::events::EventRecorder;
 use crate::http_api::{HttpApi, StatsSampler};
@@ -30,13 +31,14 @@ use crate::node_status::StatusReporter;
 use crate::pods::admission::PodAdmitter;
 use crate::pods::eviction::EvictionManager;
 use crate::pods::worker::WorkerDeps;
+use crate::reachability::NetworkProbe;
 use crate::session::SessionDeps;
 use crate::session::api_client::ApiClient;
 use crate::session::outbox::Outbox;
 use crate::streams::StreamServer;
 use crate::volumes::VolumeManager;
 use crate::volumes::tokens::TokenManager;
-use crate::{hollow, machine};
+use crate::{hollow, machine, node_address};
 
 /// Builds a component from clones of the named variables, or of the named fields of `self`. State that it owns follows a `;`.
 macro_rules! wire {
@@ -56,6 +58,7 @@ pub struct Components {
     pub api_client: Arc<ApiClient>,
     pub csi: Arc<CsiDrivers>,
     pub devices: Arc<DraDrivers>,
+    pub device_plugins: Arc<DevicePlugins>,
     pub tokens: Arc<TokenManager>,
     pub network: Arc<NetworkManager>,
     pub images: Arc<ImageManager>,
@@ -72,18 +75,21 @@ impl Components {
     pub fn from_config(config: &AgentConfig, node: NodeInfo) -> Self {
         let pod_network: Arc<dyn PodNetwork> = match &config.network {
             NetworkConfig::Linux {
+                backend,
                 mtu,
                 plugins,
                 localhost,
             } => {
                 let network = Linux::new(&node.cluster_id, &node.name, *mtu, plugins.clone());
+                let network = network.with_backend(*backend).with_data_dir(&node.data_dir);
+                let network = network.with_resolv_conf(node.resolv_conf.clone());
                 Arc::new(if *localhost {
                     network.with_localhost()
                 } else {
                     network
                 })
             }
-            NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip))),
+            NetworkConfig::Hollow => Arc::new(Hollow::with(hollow::pods(node.ip()))),
         };
         let log_dir = node.writes_files.then(|| log_links::ROOT.into());
         let runtime = Arc::clone(&config.runtime);
@@ -107,6 +113,7 @@ impl Components {
         let pressure = Arc::new(NodePressure::default());
         let sampler = Arc::new(StatsSampler::default());
         let ingress = Arc::new(Ingress::default());
+        let device_plugins = Arc::new(DevicePlugins::new(&node, &kubelet_dir));
         let csi = Arc::new(CsiDrivers::below(kubelet_dir));
         let is_shutting_down = watch::Sender::new(false);
         let events = Arc::new(EventRecorder::new(
@@ -114,6 +121,7 @@ impl Components {
             Arc::clone(&node.clock),
             Arc::clone(&outbox),
         ));
+        let cgroups = Arc::new(Cgroups::new(&node, &runtime, &events, &pressure));
         let admitter = Arc::new(PodAdmitter::new(
             Arc::clone(&node),
             Arc::clone(&cache),
@@ -134,10 +142,11 @@ impl Components {
             Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes });
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
-            StatusReporter: node, runtime, outbox, pressure, csi, ingress, network, is_shutting_down
+            StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, ingress, network, is_shutting_down;
+            reachability: watch::Sender::new(None)
         });
         let workers = Arc::new(wire! {
-            WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, devices;
+            WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, devices, device_plugins, cgroups;
             log_links: LogLinks::below(log_dir)
         });
         Self {
@@ -149,6 +158,7 @@ impl Components {
             api_client,
             csi,
             devices,
+            device_plugins,
             tokens,
             network,
             images,
@@ -167,7 +177,16 @@ impl Components {
     }
 
     pub fn plugin_watcher(&self) -> PluginWatcher {
-        wire! { PluginWatcher: self => node, cache, csi, devices, api_client }
+        wire! { PluginWatcher: self => node, cache, csi, devices, device_plugins, api_client }
+    }
+
+    pub fn network_probe(&self) -> NetworkProbe {
+        NetworkProbe {
+            network: Arc::clone(&self.network),
+            events: Arc::clone(&self.events),
+            api_client: Arc::clone(&self.api_client),
+            reachability: self.status.reachability.clone(),
+        }
     }
 
     pub fn session_deps(&self) -> SessionDeps {
@@ -183,30 +202,19 @@ pub async fn node_info(
     random: Arc<dyn Random>,
 ) -> Result<NodeInfo, Error> {
     let is_hollow = config.network == NetworkConfig::Hollow;
-    let ip = match config.node_ip {
-        Some(ip) => ip,
-        None => routes::default_address::<Ipv4Addr>()
-            .await
-            .ok()
-            .flatten()
-            .ok_or(Error::NoAddress)?,
-    };
-    let ipv6 = match config.node_ipv6 {
-        None => routes::default_address::<Ipv6Addr>().await.ok().flatten(),
-        configured => configured,
-    };
     let capacity = config
         .capacity
         .unwrap_or_else(|| machine::capacity(&config.data_dir));
     Ok(NodeInfo {
         name: config.node_name.clone(),
         cluster_id,
-        ip,
-        ipv6,
+        addresses: watch::Sender::new(node_address::initial(config).await?),
         capacity,
         allocatable: allocatable(capacity, config, is_hollow),
         thresholds: config.thresholds,
         unsafe_sysctls: config.unsafe_sysctls.clone(),
+        resolv_conf: config.resolv_conf.clone(),
+        credential_sources: config.credential_sources.clone(),
         clock,
         random,
         data_dir: config.data_dir.clone(),

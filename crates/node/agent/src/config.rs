@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kontiki_failover::ReplicaPicker;
+use kontiki_network::Backend;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::Runtime;
 use parking_lot::RwLock;
@@ -28,6 +29,8 @@ pub struct AgentConfig {
     pub node_ip: Option<Ipv4Addr>,
     /// The node's IPv6 address, for clusters with both families; detected if absent.
     pub node_ipv6: Option<Ipv6Addr>,
+    /// The interface whose addresses are detected; that of the default route if absent.
+    pub node_interface: Option<String>,
     pub labels: BTreeMap<String, String>,
     /// Total resources of the node; read from the machine if absent.
     pub capacity: Option<Capacity>,
@@ -38,8 +41,11 @@ pub struct AgentConfig {
     pub thresholds: Thresholds,
     /// Sysctls that pods may set in addition to the safe ones. A trailing `*` matches any suffix.
     pub unsafe_sysctls: Vec<String>,
-    /// Ports of the proxy for Ingresses and Gateways. `None` disables the proxy.
-    pub ingress: Option<IngressPorts>,
+    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
+    pub resolv_conf: Option<PathBuf>,
+    pub credential_sources: crate::CredentialSources,
+    /// The proxy for Ingresses and Gateways. `None` disables it.
+    pub ingress: Option<crate::IngressConfig>,
     pub version: String,
     /// State shared by the hollow nodes of this process. `None` for a real node.
     pub host: Option<Arc<hollow::Host>>,
@@ -102,7 +108,9 @@ impl Identity {
 pub enum NetworkConfig {
     /// Bridge, routes and nftables of this machine.
     Linux {
-        mtu: u32,
+        backend: Backend,
+        /// The MTU of pods; it follows the machine's links if absent.
+        mtu: Option<u32>,
         /// CNI plugins to use instead of the built-in bridge and routes.
         plugins: Option<Cni>,
         /// Whether the ports of Services are open at 127.0.0.1 too.

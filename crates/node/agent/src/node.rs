@@ -10,6 +10,7 @@ use kontiki_base::random::Random;
 use kontiki_network::DualStackCidr;
 use kontiki_proto::node::Welcome;
 use kontiki_runtime::labels;
+use tokio::sync::watch;
 
 use crate::config::{Capacity, Thresholds};
 
@@ -45,13 +46,19 @@ fn parse_setting<T: FromStr<Err: std::fmt::Display>>(name: &str, text: &str) -> 
         .ok()
 }
 
-/// The facts about this node that do not change while the agent runs.
+/// The addresses at which other nodes reach this one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NodeAddresses {
+    pub ip: Ipv4Addr,
+    /// Only used in a dual-stack cluster.
+    pub ipv6: Option<Ipv6Addr>,
+}
+
+/// The facts about this node. Only its addresses change while the agent runs.
 pub struct NodeInfo {
     pub name: String,
     pub cluster_id: String,
-    pub ip: Ipv4Addr,
-    /// The machine's IPv6 address. It is only used in a dual-stack cluster.
-    pub ipv6: Option<Ipv6Addr>,
+    pub addresses: watch::Sender<NodeAddresses>,
     /// Total resources of the node (`status.capacity`).
     pub capacity: Capacity,
     /// Capacity minus system reservations and eviction thresholds.
@@ -59,6 +66,9 @@ pub struct NodeInfo {
     /// Hard eviction thresholds for memory and disk.
     pub thresholds: Thresholds,
     pub unsafe_sysctls: Vec<String>,
+    /// The `resolv.conf` for pods and the node's DNS server, if it is not the machine's. The empty path means none.
+    pub resolv_conf: Option<PathBuf>,
+    pub credential_sources: crate::CredentialSources,
     pub clock: SharedClock,
     pub random: Arc<dyn Random>,
     pub data_dir: PathBuf,
@@ -67,6 +77,14 @@ pub struct NodeInfo {
 }
 
 impl NodeInfo {
+    pub fn ip(&self) -> Ipv4Addr {
+        self.addresses.borrow().ip
+    }
+
+    pub fn ipv6(&self) -> Option<Ipv6Addr> {
+        self.addresses.borrow().ipv6
+    }
+
     pub fn label_selector(&self) -> Vec<(&'static str, String)> {
         vec![
             (labels::CLUSTER, self.cluster_id.clone()),
@@ -86,5 +104,10 @@ impl NodeInfo {
 
     pub fn now_ms(&self) -> u64 {
         self.clock.unix_ms()
+    }
+
+    /// The time for delays and deadlines, which does not jump when the machine's clock is set.
+    pub fn monotonic_ms(&self) -> u64 {
+        self.clock.monotonic().as_millis() as u64
     }
 }

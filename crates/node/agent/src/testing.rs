@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::components::Components;
 use crate::config::{Capacity, Thresholds};
-use crate::node::NodeInfo;
+use crate::node::{NodeAddresses, NodeInfo};
 
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
 
@@ -28,12 +28,16 @@ pub fn node_info(clock: SharedClock, data_dir: Option<PathBuf>) -> NodeInfo {
     NodeInfo {
         name: "n1".into(),
         cluster_id: "c".into(),
-        ip: [192, 0, 2, 1].into(),
-        ipv6: None,
+        addresses: tokio::sync::watch::Sender::new(NodeAddresses {
+            ip: [192, 0, 2, 1].into(),
+            ipv6: None,
+        }),
         capacity,
         allocatable: capacity,
         thresholds: Thresholds::default(),
         unsafe_sysctls: Vec::new(),
+        resolv_conf: None,
+        credential_sources: crate::CredentialSources::default(),
         clock,
         random: Arc::new(SeededRandom::new(1)),
         writes_files: data_dir.is_some(),

@@ -6,8 +6,13 @@
 
 mod convert;
 mod create;
+mod defaults;
 mod hijack;
+mod image_mounts;
+mod logs;
+mod process_tree;
 mod processes;
+mod pull;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -15,12 +20,11 @@ use std::time::Duration;
 
 use bollard::API_DEFAULT_VERSION;
 use bollard::auth::DockerCredentials;
-use bollard::exec::StartExecResults;
-use bollard::models::{ContainerSummaryStateEnum, ExecConfig};
+use bollard::models::ContainerSummaryStateEnum;
 use bollard::query_parameters::{
     CreateContainerOptions, CreateImageOptions, EventsOptions, ImportImageOptions,
     InspectContainerOptions, KillContainerOptions, ListContainersOptions, ListImagesOptions,
-    LogsOptions, RemoveContainerOptions, StatsOptions,
+    RemoveContainerOptions, StatsOptions,
 };
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -28,7 +32,9 @@ use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use parking_lot::Mutex;
 
-use self::processes::KillOnDrop;
+use self::defaults::Defaults;
+use self::process_tree::KillOrder;
+pub use self::pull::DEFAULT_PROGRESS_TIMEOUT;
 use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
@@ -36,17 +42,17 @@ use crate::types::{
 use crate::{Archive, AttachSpec, Error, ExecSpec, Result, Runtime, Size, Streams};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longest wait for the first byte of a pull.
+/// Longest wait for the first byte of the response to a load or a save.
 const PULL_TIMEOUT: Duration = Duration::from_secs(1800);
 /// Streams live as long as their container.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(30 * 24 * 3600);
-/// Bytes of a command's output that are kept (probe messages and hooks need no more).
-const EXEC_OUTPUT_BYTES: usize = 10 * 1024;
 pub const DEFAULT_HOST: &str = "unix:///var/run/docker.sock";
 
 pub struct Docker {
     socket: String,
+    defaults: Defaults,
     client: Mutex<Option<bollard::Docker>>,
+    progress_timeout: Duration,
 }
 
 impl Docker {
@@ -54,8 +60,23 @@ impl Docker {
     pub fn new(host: &str) -> Self {
         Self {
             socket: host.trim_start_matches("unix://").to_owned(),
+            defaults: Defaults::detect(None),
             client: Mutex::new(None),
+            progress_timeout: DEFAULT_PROGRESS_TIMEOUT,
         }
+    }
+
+    /// Sets the limit of open files of new containers, if one is given. With 0, they inherit the engine's.
+    #[must_use]
+    pub fn with_open_files(mut self, limit: Option<u64>) -> Self {
+        self.defaults = Defaults::detect(limit);
+        self
+    }
+
+    /// Sets how long a pull may go without progress before it fails with [`Error::Stalled`].
+    pub fn with_progress_timeout(mut self, timeout: Duration) -> Self {
+        self.progress_timeout = timeout;
+        self
     }
 
     async fn client(&self, timeout: Duration) -> Result<bollard::Docker> {
@@ -93,32 +114,10 @@ impl Docker {
         Ok(summaries.collect())
     }
 
-    async fn exec_inner(&self, id: &str, argv: &[String]) -> Result<ExecResult> {
-        let client = self.client(STREAM_TIMEOUT).await?;
-        let config = ExecConfig {
-            attach_stdout: Some(true),
-            attach_stderr: Some(true),
-            cmd: Some(argv.to_vec()),
-            ..ExecConfig::default()
-        };
-        let exec = client.create_exec(id, config).await?.id;
-        let mut guard = KillOnDrop::new(client.clone().with_timeout(CALL_TIMEOUT), exec.clone());
-        let mut buffer = Vec::new();
-        if let StartExecResults::Attached { mut output, .. } =
-            client.start_exec(&exec, None).await?
-        {
-            while let Some(chunk) = output.try_next().await? {
-                let max_bytes = EXEC_OUTPUT_BYTES - buffer.len();
-                let bytes = chunk.into_bytes();
-                buffer.extend_from_slice(&bytes[..bytes.len().min(max_bytes)]);
-            }
-        }
-        guard.has_ended = true;
-        let ended = client.inspect_exec(&exec).await?;
-        Ok(ExecResult {
-            code: ended.exit_code.unwrap_or(-1) as i32,
-            output: String::from_utf8_lossy(&buffer).into_owned(),
-        })
+    async fn inspect_inner(&self, id: &str) -> Result<Container> {
+        let client = self.client(CALL_TIMEOUT).await?;
+        let found = client.inspect_container(id, None).await?;
+        Ok(convert::container(found))
     }
 
     async fn image_inner(&self, reference: &str) -> Result<Option<Image>> {
@@ -135,15 +134,14 @@ impl Docker {
         reference: &str,
         credentials: Option<&Credentials>,
     ) -> Result<Image> {
-        let client = self.client(PULL_TIMEOUT).await?;
+        let client = self.client(STREAM_TIMEOUT).await?;
         let options = CreateImageOptions {
             from_image: Some(with_tag(reference)),
             ..CreateImageOptions::default()
         };
-        // Errors of a pull arrive in the progress stream, so read it to its end.
         let credentials = credentials.map(docker_credentials);
-        let mut progress = std::pin::pin!(client.create_image(Some(options), None, credentials));
-        while progress.try_next().await?.is_some() {}
+        let progress = client.create_image(Some(options), None, credentials);
+        pull::follow(progress.err_into(), self.progress_timeout).await?;
         let pulled = self.image_inner(reference).await?;
         pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
     }
@@ -174,12 +172,7 @@ impl Runtime for Docker {
     }
 
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>> {
-        async move {
-            let client = self.client(CALL_TIMEOUT).await?;
-            let found = client.inspect_container(id, None).await?;
-            Ok(convert::container(found))
-        }
-        .boxed()
+        self.inspect_inner(id).boxed()
     }
 
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>> {
@@ -189,7 +182,8 @@ impl Runtime for Docker {
                 ..CreateContainerOptions::default()
             };
             let client = self.client(CALL_TIMEOUT).await?;
-            let body = create::body(spec);
+            let defaults = self.defaults.within_engine_limits(&self.socket).await;
+            let body = create::body(spec, &defaults);
             Ok(client.create_container(Some(options), body).await?.id)
         }
         .boxed()
@@ -241,7 +235,11 @@ impl Runtime for Docker {
     }
 
     fn exec<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
-        self.exec_inner(id, argv).boxed()
+        self.exec_inner(id, argv, KillOrder::AtOnce).boxed()
+    }
+
+    fn probe<'a>(&'a self, id: &'a str, argv: &'a [String]) -> BoxFuture<'a, Result<ExecResult>> {
+        self.exec_inner(id, argv, KillOrder::ChildrenFirst).boxed()
     }
 
     fn exec_create<'a>(&'a self, id: &'a str, spec: &'a ExecSpec) -> BoxFuture<'a, Result<String>> {
@@ -301,23 +299,7 @@ impl Runtime for Docker {
         id: &'a str,
         options: &'a LogOptions,
     ) -> BoxFuture<'a, Result<BoxStream<'static, Result<Bytes>>>> {
-        async move {
-            let options = LogsOptions {
-                follow: options.follow,
-                stdout: true,
-                stderr: true,
-                since: options.since_unix_s.unwrap_or(0) as i32,
-                until: 0,
-                timestamps: options.timestamps,
-                tail: options
-                    .tail_lines
-                    .map_or("all".into(), |lines| lines.to_string()),
-            };
-            let client = self.client(STREAM_TIMEOUT).await?;
-            let lines = client.logs(id, Some(options));
-            Ok(lines.map_ok(|chunk| chunk.into_bytes()).err_into().boxed())
-        }
-        .boxed()
+        self.logs_inner(id, options).boxed()
     }
 
     fn events(
@@ -362,7 +344,11 @@ impl Runtime for Docker {
             // Checked each time, because the engine may have been upgraded.
             let version = client.version().await?;
             if convert::mounts_images(&version.api_version.unwrap_or_default()) {
-                return Ok(None);
+                if !image_mounts::limits_length(&version.version.unwrap_or_default()) {
+                    return Ok(None);
+                }
+                // The agent's own mount works at any path, but only overlay2 reveals its layers.
+                return Ok(convert::layers(client.inspect_image(id).await?).ok());
             }
             convert::layers(client.inspect_image(id).await?).map(Some)
         }
@@ -456,7 +442,7 @@ impl From<bollard::errors::Error> for Error {
                 304 => Self::Conflict("the container is already in that state".into()),
                 404 => Self::NotFound(message),
                 409 => Self::Conflict(message),
-                _ => Self::Refused(message),
+                _ => image_mounts::explain(Self::Refused(message)),
             },
             Bollard::DockerStreamError { error } => Self::Refused(error),
             other => Self::Unreachable(other.to_string()),

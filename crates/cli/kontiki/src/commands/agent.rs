@@ -1,16 +1,17 @@
 //! `kontiki agent`: one node, or many simulated ones (`hollow`).
 
 mod hollow;
+mod images;
+mod ingress;
+mod pod_network;
 
 use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use kontiki_agent::{
-    Agent, AgentConfig as Node, Capacity, IngressPorts, NetworkConfig, Threshold, Thresholds,
-};
+use kontiki_agent::{Agent, AgentConfig as Node, Capacity, NetworkConfig, Threshold, Thresholds};
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -18,7 +19,6 @@ use kontiki_config::AgentConfig;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::docker;
 use kontiki_network::linux::cni::Cni;
-use kontiki_runtime::docker::Docker;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
 use kontiki_server::process;
 use tokio::sync::watch;
@@ -26,8 +26,6 @@ use tokio::sync::watch;
 use crate::daemon::{self, JoinArgs};
 use crate::preflight;
 
-/// The MTU of pod interfaces.
-const MTU: u32 = 1500;
 /// The version that each node reports.
 const VERSION: &str = concat!("v", env!("CARGO_PKG_VERSION"));
 
@@ -48,14 +46,31 @@ pub struct Args {
     /// Address at which other nodes reach this one [default: detected]
     #[arg(long)]
     node_address: Option<Ipv4Addr>,
+    /// How pods reach those on other machines: vxlan, routes or wireguard [default: vxlan]
+    #[arg(long, value_name = "BACKEND")]
+    pod_network: Option<String>,
+    /// MTU of pods [default: that of the machine's link, less what a tunnel takes]
+    #[arg(long)]
+    mtu: Option<u32>,
+    /// The same for IPv6, in dual-stack clusters [default: detected]
+    #[arg(long)]
+    node_ipv6_address: Option<Ipv6Addr>,
+    /// Interface whose addresses the node uses and follows [default: that of the default route]
+    #[arg(long, value_name = "NAME", conflicts_with = "node_address")]
+    node_interface: Option<String>,
     /// Node label; repeatable
     #[arg(long = "label", value_name = "KEY=VALUE")]
     labels: Vec<String>,
     #[command(flatten)]
     join: JoinArgs,
+    /// File with the resolvers and search domains for pods; "" for none [default: /etc/resolv.conf]
+    #[arg(long, value_name = "FILE")]
+    resolv_conf: Option<std::ffi::OsString>,
     /// Socket of the Docker Engine
     #[arg(long)]
     docker_host: Option<String>,
+    #[command(flatten)]
+    ingress: ingress::IngressArgs,
     /// Run this many simulated nodes, named after --node-name and numbered, instead of a real one
     #[arg(long, value_name = "N")]
     hollow: Option<u32>,
@@ -90,10 +105,15 @@ pub async fn run(args: Args) -> Result<()> {
         check_root()?;
         // Existing pods may have been connected by CNI plugins, even if the agent no longer uses them for new ones.
         config.cni_config_dir.get_or_insert_default();
+        // Nothing is pulled, so the plugins may be uninstalled already.
+        config.image_credential_provider_config = None;
+        config.image_credential_provider_bin_dir = None;
         return clean_up(&node(&config)?, purge)
             .await
             .context("failed to clean up this node");
     }
+    pod_network::check(&config)?;
+    ingress::check(&config)?;
     let mut learned = Vec::new();
     if let Some(join) = config.join.clone() {
         learned = kontiki_join::node(&config, &join).await?;
@@ -155,6 +175,7 @@ fn merge(args: Args) -> Result<AgentConfig> {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
     set!(node_name, data_dir, docker_host, hollow, log);
+    args.ingress.merge(&mut config);
     config.hollow_start_ms = args.hollow_start_ms.or(config.hollow_start_ms);
     if !args.servers.is_empty() {
         config.servers = args.servers;
@@ -162,7 +183,14 @@ fn merge(args: Args) -> Result<AgentConfig> {
     if !args.labels.is_empty() {
         config.labels = args.labels;
     }
-    config.node_address = args.node_address.or(config.node_address);
+    config.pod_network = args.pod_network.or(config.pod_network);
+    config.mtu = args.mtu.or(config.mtu);
+    config.resolv_conf = args.resolv_conf.map(PathBuf::from).or(config.resolv_conf);
+    // An address and an interface exclude each other, so a flag for one overrides both keys.
+    if args.node_address.is_some() || args.node_interface.is_some() {
+        (config.node_address, config.node_interface) = (args.node_address, args.node_interface);
+    }
+    config.node_ipv6_address = args.node_ipv6_address.or(config.node_ipv6_address);
     config.join = args.join.config().or(config.join);
     if config.node_name.is_empty() {
         config.node_name = kontiki_config::host_name();
@@ -186,15 +214,18 @@ fn node(config: &AgentConfig) -> Result<Node> {
         node_name: config.node_name.clone(),
         replicas: process::replica_picker(&config.servers, &config.data_dir),
         tls: renewal::node_tls(credentials).into(),
-        runtime: Arc::new(Docker::new(&config.docker_host)),
+        runtime: Arc::new(images::engine(config).with_open_files(config.container_open_files)),
+        credential_sources: images::credential_sources(config)?,
         network: NetworkConfig::Linux {
-            mtu: MTU,
+            backend: pod_network::backend(config)?,
+            mtu: config.mtu,
             plugins: plugins(config),
             localhost: config.localhost_ports,
         },
         data_dir: config.data_dir.clone(),
         node_ip: config.node_address,
         node_ipv6: config.node_ipv6_address,
+        node_interface: config.node_interface.clone(),
         labels: labels(&config.labels)?,
         capacity: None,
         reserved: reserved(&config.system_reserved)?,
@@ -202,7 +233,8 @@ fn node(config: &AgentConfig) -> Result<Node> {
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
         unsafe_sysctls: config.allowed_unsafe_sysctls.clone(),
-        ingress: ports(config),
+        resolv_conf: config.resolv_conf.clone(),
+        ingress: ingress::config(config)?,
         version: VERSION.to_owned(),
         host: None,
     })
@@ -258,12 +290,6 @@ fn thresholds(texts: &BTreeMap<String, String>) -> Result<Thresholds> {
         }
     }
     Ok(thresholds)
-}
-
-/// `None` unless both ports are set.
-fn ports(config: &AgentConfig) -> Option<IngressPorts> {
-    let (http, https) = (config.ingress_http_port, config.ingress_https_port);
-    (http != 0 && https != 0).then_some(IngressPorts { http, https })
 }
 
 fn labels(texts: &[String]) -> Result<BTreeMap<String, String>> {

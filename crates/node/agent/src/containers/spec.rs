@@ -9,8 +9,11 @@ use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, label
 
 use super::downward_api::PodAddresses;
 use super::env::{build, expand};
-use super::{Error, container_resources, etc_files, mounts, recursive_read_only, security};
+use super::{
+    Error, container_resources, etc_files, mounts, recursive_read_only, security, sysctls,
+};
 use crate::devices;
+use crate::devices::plugins::ContainerDevices;
 use crate::events::EventRecorder;
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
@@ -65,7 +68,7 @@ pub fn pause(
         _ => Namespace::Private,
     };
     let context = spec.security_context.as_ref();
-    let sysctls = context.and_then(|context| context.sysctls.as_ref());
+    let selinux = context.and_then(|context| context.se_linux_options.as_ref());
     ContainerSpec {
         name: name(pod, labels::PAUSE, attempt),
         image: PAUSE_IMAGE.to_owned(),
@@ -80,11 +83,8 @@ pub fn pause(
             ..ContainerResources::default()
         },
         oom_score_adj: container_resources::pause_oom_score(),
-        sysctls: sysctls
-            .into_iter()
-            .flatten()
-            .map(|sysctl| (sysctl.name.replace('/', "."), sysctl.value.clone()))
-            .collect(),
+        selinux: security::selinux_label(selinux),
+        sysctls: sysctls::for_sandbox(pod),
         ..ContainerSpec::default()
     }
 }
@@ -102,6 +102,8 @@ pub fn container(
     can_recurse: bool,
 ) -> Result<ContainerSpec, Error> {
     let env = build(&volumes.node, &volumes.cache, pod, container, addresses)?;
+    let plugin_devices = ContainerDevices::read(&volumes.node, pod, &container.name);
+    let env = plugin_devices.with_env(env);
     let lookup = |name: &str| env.get(name).cloned();
     let expanded = |words: &Option<Vec<String>>| {
         let words = words.as_ref().filter(|words| !words.is_empty())?;
@@ -152,6 +154,7 @@ pub fn container(
         mounts::add_files(&mut spec, &volumes.node, pod, container, attempt)?;
         spec.devices = mounts::block_devices(volumes, pod, container)?;
     }
+    plugin_devices.apply(&mut spec);
     Ok(spec)
 }
 
@@ -213,11 +216,12 @@ pub fn write_etc(
     let settings = network.settings();
     let etc = network.node.pod_dir(pod.uid()).join("etc");
     std::fs::create_dir_all(&etc)?;
-    let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
-    let hosts = etc_files::hosts(pod, addresses, &settings.domain, &read("/etc/hosts"));
+    let host_file = std::fs::read("/etc/hosts").unwrap_or_default();
+    let host_file = String::from_utf8_lossy(&host_file);
+    let hosts = etc_files::hosts(pod, addresses, &settings.domain, &host_file);
     std::fs::write(etc.join("hosts"), hosts)?;
-    let host_resolv = etc_files::resolvers(pod, read);
-    let (resolv, omitted) = etc_files::resolv_conf(pod, &settings, &host_resolv);
+    let configured = network.node.resolv_conf.as_deref();
+    let (resolv, omitted) = etc_files::dns::resolv_conf(pod, &settings, configured)?;
     for text in omitted {
         events.warning(pod, None, "DNSConfigForming", &text);
     }

@@ -334,6 +334,7 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
                 pod_cidr,
                 node_ip,
                 ipv6: ipv6.zip(internal_ip(&object)),
+                announcement: network.announcements.of(&object),
             });
         }
     }
@@ -355,7 +356,7 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
         service_cidr: service_cidr.v4,
         dns_ip: settings.dns?,
         domain: settings.domain,
-        node_ip: network.node.ip,
+        node_ip: network.node.ip(),
         peers,
     })
 }
