@@ -124,6 +124,7 @@ fn ingresses_where(
 
 #[cfg(test)]
 mod tests {
+    use kontiki_base::resources::NAMESPACES;
     use serde_json::json;
 
     use super::*;
@@ -140,9 +141,13 @@ mod tests {
             }},
             "spec": {"ingressClassName": "traefik", "defaultBackend": backend},
         });
-        let (store, mut plan) = (TestStore::default(), Plan::default());
-        plan.create_value(INGRESSES, ingress);
-        store.apply(plan);
+        let namespace = json!({"metadata": {"name": "default"}});
+        let store = TestStore::default();
+        for (resource, object) in [(NAMESPACES, namespace), (INGRESSES, ingress)] {
+            let mut plan = Plan::default();
+            plan.create_value(resource, object);
+            store.apply(plan);
+        }
         let plan = store.reconcile(&RouteProblems, &WorkKey::new("default", "web"));
         let reasons: Vec<&str> = plan.events.iter().map(|event| &*event.reason).collect();
         assert_eq!(
