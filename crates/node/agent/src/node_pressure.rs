@@ -19,7 +19,7 @@ const TRANSITION_MS: u64 = 300_000;
 /// The kubelet's `nodefs.inodesFree` threshold.
 const MIN_FREE_INODES: Threshold = Threshold::Percent(5);
 
-/// When memory pressure and disk pressure were last observed; 0 for never.
+/// When memory pressure and disk pressure were last observed, on the monotonic clock; 0 for never.
 #[derive(Debug, Default)]
 pub struct NodePressure {
     memory_ms: AtomicU64,
@@ -138,7 +138,7 @@ pub fn check(node: &NodeInfo, pressure: &NodePressure) -> (bool, bool) {
     if !node.writes_files {
         return (false, false);
     }
-    let now_ms = node.now_ms();
+    let now_ms = node.monotonic_ms().max(1);
     if pressure.memory(node.thresholds).is_low() {
         pressure.memory_ms.store(now_ms, Ordering::Relaxed);
     }

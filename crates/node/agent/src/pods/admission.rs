@@ -211,7 +211,8 @@ impl PodAdmitter {
             let message = "Pod was rejected as the node is shutting down.";
             return Err(Rejection::new("NodeShutdown", message));
         }
-        if let Some(pressure) = self.pressure.blocking_condition(pod, self.node.now_ms()) {
+        let now_ms = self.node.monotonic_ms();
+        if let Some(pressure) = self.pressure.blocking_condition(pod, now_ms) {
             let message = format!("The node had condition: [{pressure}]. ");
             return Err(Rejection::new("Evicted", message));
         }

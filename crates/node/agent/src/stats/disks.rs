@@ -91,7 +91,10 @@ impl Disks {
         });
         let sizes = sizes.buffer_unordered(CONCURRENCY);
         let sizes = async { Ok(sizes.filter_map(std::future::ready).collect().await) };
-        let sizes = self.containers.get(volumes.node.now_ms(), sizes).await?;
+        let sizes = self
+            .containers
+            .get(volumes.node.monotonic_ms(), sizes)
+            .await?;
         for container in &mut usage.containers {
             container.disk = sizes.get(&container.id).copied();
         }
@@ -130,7 +133,7 @@ impl Disks {
             let measured = stream::iter(measured.collect::<Vec<_>>()).buffered(CONCURRENCY);
             Ok(measured.filter_map(std::future::ready).collect().await)
         };
-        self.volumes.get(volumes.node.now_ms(), measure).await
+        self.volumes.get(volumes.node.monotonic_ms(), measure).await
     }
 }
 
