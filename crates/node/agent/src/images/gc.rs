@@ -30,7 +30,8 @@ impl ImageCollector {
     /// Removes unused images down to the low threshold, or all of them if disk space `is_low`.
     pub async fn collect(&mut self, images: &ImageManager, is_low: bool) {
         let now_ms = images.node.now_ms();
-        if !is_low && now_ms.saturating_sub(self.last_ms) < PERIOD_MS {
+        // The difference counts in both directions, because the clock may have been set back.
+        if !is_low && now_ms.abs_diff(self.last_ms) < PERIOD_MS {
             return;
         }
         self.last_ms = now_ms;
