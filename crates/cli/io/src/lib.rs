@@ -1,5 +1,5 @@
-//! Input and output for the binary and its parts: terminal output that escapes control characters, redaction of credentials, and
-//! private files.
+//! Input and output for the binary and its parts: terminal output that escapes control characters, colour, redaction of
+//! credentials, and private files.
 //!
 //! A crate that prints must import this one with `#[macro_use]`, which replaces the printing macros of `std`.
 
@@ -7,3 +7,5 @@ pub mod files;
 #[macro_use]
 pub mod output;
 pub mod redact;
+#[macro_use]
+pub mod style;

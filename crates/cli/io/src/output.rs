@@ -5,6 +5,8 @@ use std::fmt::{self, Write as _};
 use std::io::{IsTerminal as _, Write};
 use std::time::Duration;
 
+use crate::style::{self, Span, Style};
+
 /// Replaces `std::println` in crates that import this one with `#[macro_use]`. It escapes control characters, and ignores a
 /// closed output (`kontiki status | head -1`) instead of panicking.
 #[macro_export]
@@ -120,13 +122,14 @@ impl Progress {
     /// Ends the step with its result.
     pub fn end(&mut self, result: &str) {
         self.is_open = false;
-        println!("{result} ({})", seconds(self.step.elapsed()));
+        let duration = format!(" ({})", seconds(self.step.elapsed()));
+        style::write_stdout_line(&[Style::Good.of(result), Style::Faint.of(duration)]);
     }
 
     /// Marks the current step as failed, if there is one.
     pub fn fail(&mut self) {
         if std::mem::take(&mut self.is_open) {
-            println!("failed");
+            style::write_stdout_line(&[Style::Bad.of("failed")]);
         }
     }
 
@@ -147,7 +150,28 @@ impl Drop for Progress {
 pub fn print_error(error: &anyhow::Error) {
     // A parser's message may quote a value of a config file.
     let message = crate::redact::credentials(&format!("{error:#}"));
-    eprintln!("kontiki: {}", message.replace('\n', " "));
+    let message = message.replace('\n', " ");
+    style::write_stderr_line(&[Style::Bad.of("kontiki:"), " ".into(), message.into()]);
+}
+
+/// Prints a line that begins with `warning:` to standard error.
+pub fn warn(message: &str) {
+    style::write_stderr_line(&[Style::Warning.of("warning:"), " ".into(), message.into()]);
+}
+
+/// Formats a number of bytes as `512 B`, `1.5 GiB` or `120 GiB`.
+pub fn size(bytes: u64) -> String {
+    if bytes < 1024 {
+        return format!("{bytes} B");
+    }
+    let (mut value, mut unit) = (bytes as f64 / 1024.0, "KiB");
+    for larger in ["MiB", "GiB", "TiB", "PiB", "EiB"] {
+        if value.round() >= 1024.0 {
+            (value, unit) = (value / 1024.0, larger);
+        }
+    }
+    let n_decimals = usize::from(value < 99.95);
+    format!("{value:.n_decimals$} {unit}")
 }
 
 /// Formats a duration as `1.2 s`.
@@ -157,24 +181,34 @@ pub fn seconds(duration: Duration) -> String {
 
 /// Prints a table with columns aligned like kubectl's.
 pub fn table(headers: &[&str], rows: &[Vec<String>]) {
-    let escape = |row: &Vec<String>| row.iter().map(|cell| single_line(cell)).collect();
-    let rows: Vec<Vec<String>> = rows.iter().map(escape).collect();
-    let width = |idx: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(idx)).map(String::len);
-        cells.chain([headers[idx].len()]).max().unwrap_or_default()
-    };
-    let widths: Vec<usize> = (0..headers.len()).map(width).collect();
-    let line = |cells: Vec<&str>| {
-        let padded = cells
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:<width$}"));
-        println!("{}", padded.collect::<Vec<_>>().join("   ").trim_end());
-    };
-    line(headers.to_vec());
-    for row in &rows {
-        line(row.iter().map(String::as_str).collect());
+    let plain = |row: &Vec<String>| row.iter().map(|cell| cell.as_str().into()).collect();
+    styled_table(headers, &rows.iter().map(plain).collect::<Vec<_>>());
+}
+
+/// Like [`table`], with a style for each cell.
+pub fn styled_table(headers: &[&str], rows: &[Vec<Span>]) {
+    for line in align(headers, rows) {
+        style::write_stdout_line(&line);
     }
+}
+
+/// The lines of a table, with padding between the cells and none at the end.
+fn align(headers: &[&str], rows: &[Vec<Span>]) -> Vec<Vec<Span>> {
+    const GAP: usize = 3;
+    let headers: Vec<Span> = headers.iter().map(|it| Style::Strong.of(*it)).collect();
+    let all = || std::iter::once(&headers).chain(rows);
+    let width = |cell: &Span| single_line(&cell.text).chars().count();
+    let column_width = |idx: usize| all().filter_map(|row| row.get(idx)).map(width).max();
+    let widths: Vec<usize> = (0..headers.len()).filter_map(column_width).collect();
+    let line = |row: &Vec<Span>| {
+        let mut spans = Vec::new();
+        for (cell, column) in row.iter().zip(&widths) {
+            spans.extend([cell.clone(), " ".repeat(column - width(cell) + GAP).into()]);
+        }
+        while spans.pop_if(|span| span.text.trim().is_empty()).is_some() {}
+        spans
+    };
+    all().map(line).collect()
 }
 
 /// Prints a value as indented JSON.
@@ -195,6 +229,31 @@ mod tests {
         let escaped = r"a\u001b]0;title\u0007\u000d\u009b2J\u007f\u202eü";
         assert_eq!(printable(HOSTILE), format!("{escaped}\n\tb"));
         assert_eq!(single_line(HOSTILE), format!(r"{escaped}\n\tb"));
+    }
+
+    #[test]
+    fn sizes_use_the_largest_binary_unit() {
+        for (bytes, expected) in [
+            (1023, "1023 B"),
+            (1024, "1.0 KiB"),
+            ((1 << 20) - 1, "1.0 MiB"),
+            (3 << 29, "1.5 GiB"),
+            (120 << 30, "120 GiB"),
+            (u64::MAX, "16.0 EiB"),
+        ] {
+            assert_eq!(size(bytes), expected);
+        }
+    }
+
+    #[test]
+    fn columns_are_as_wide_as_their_escaped_text() {
+        let rows = [
+            vec![Style::Bad.of("ü\n"), "b".into()],
+            vec!["c".into(), "".into()],
+        ];
+        let text = |line: &Vec<Span>| line.iter().map(|it| single_line(&it.text)).collect();
+        let lines: Vec<String> = align(&["A", "B"], &rows).iter().map(text).collect();
+        assert_eq!(lines, ["A     B", r"ü\n   b", "c"]);
     }
 
     #[test]
