@@ -3,16 +3,23 @@
 mod admin;
 mod failover;
 mod merge;
+mod recognize;
+mod select;
 pub mod shared;
 
+use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Once, OnceLock};
 
 pub use admin::{write, write_with_replicas};
 use anyhow::{Result, bail};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_io::files;
+use kontiki_io::style::{self, Style};
 use merge::MergedKubeconfig;
+use select::DefaultFiles;
+pub use select::{NoCluster, Selection};
 
 use crate::config::ClientConfig;
 
@@ -26,44 +33,75 @@ const REPLICAS_EXTENSION: &str = "kontiki.io/replicas";
 /// The flags that select a cluster, as in kubectl. Every client command has them.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct KubeconfigArgs {
-    /// Kubeconfig file [default: $KUBECONFIG, or else ~/.kontiki/kubeconfig, or else ~/.kube/config]
+    /// Kubeconfig file [default: $KUBECONFIG, or else ~/.kube/config]
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Kubeconfig context [default: the current context]
+    /// Kubeconfig context [default: the current context if it is a Kontiki cluster, or else the local cluster]
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
+    /// Kept so that a long command stays with its cluster when the user switches contexts.
+    #[arg(skip)]
+    selection: Arc<OnceLock<Selection>>,
 }
 
 impl KubeconfigArgs {
     /// Uses `path` unless `--kubeconfig` was given.
-    pub fn or_file(mut self, path: Option<PathBuf>) -> Self {
-        self.kubeconfig = self.kubeconfig.or(path);
-        self
+    pub fn or_file(self, path: Option<PathBuf>) -> Self {
+        Self {
+            kubeconfig: self.kubeconfig.or(path),
+            context: self.context,
+            selection: Arc::default(),
+        }
     }
 
-    /// The files to read: `--kubeconfig`, or else the files of `KUBECONFIG` that exist, or else that of `kontiki up`, or else
-    /// kubectl's. If none exists, the first candidate is returned, so that the error names it.
+    /// The files that the command reads; none if it has no cluster.
     pub fn files(&self) -> Vec<PathBuf> {
+        let files = self.selection().map(|it| it.files.clone());
+        files.unwrap_or_default()
+    }
+
+    /// Chooses the files and the context on the first call, and says so if kubectl's users would expect another cluster.
+    pub fn selection(&self) -> Result<&Selection> {
+        if let Some(selection) = self.selection.get() {
+            return Ok(selection);
+        }
+        let selection = self.select()?;
+        Ok(self.selection.get_or_init(|| selection))
+    }
+
+    fn select(&self) -> Result<Selection> {
+        let context = self.context.as_deref().filter(|name| !name.is_empty());
         if let Some(path) = &self.kubeconfig {
-            return vec![path.clone()];
+            return Ok(Selection::new(vec![path.clone()], context));
         }
-        let variable = std::env::var_os("KUBECONFIG").unwrap_or_default();
-        let listed: Vec<PathBuf> = std::env::split_paths(&variable)
-            .filter(|path| !path.as_os_str().is_empty())
-            .collect();
-        let mut existing = listed.clone();
-        existing.retain(|path| path.exists());
-        if !existing.is_empty() {
-            return existing;
+        let listed = listed_files(&std::env::var_os("KUBECONFIG").unwrap_or_default());
+        if listed.is_empty() {
+            let selection = DefaultFiles::of_user().select(context)?;
+            if let Some(name) = &selection.passed_over {
+                note(&format!(
+                    "kubectl's current context {name:?} is not a Kontiki cluster; using the local cluster instead"
+                ));
+            }
+            return Ok(selection);
         }
-        if let Some(first) = listed.into_iter().next() {
-            return vec![first];
+        // Scripts name their cluster with the variable, so no other cluster may take its place.
+        let selection = Selection::new(listed, context);
+        if context.is_none()
+            && let Ok(merged) = selection.read()
+            && matches!(recognize::from_kubeconfig(&merged), Ok(Some(false)))
+            && merged.uses_https()
+        {
+            let name = merged.name();
+            note(&format!(
+                "using the context {name:?} of $KUBECONFIG, which is not a Kontiki cluster"
+            ));
         }
-        let own = files::default_data_dir().join("kubeconfig");
-        let kubectl = files::default_kubectl_config();
-        // If our own file is merely inaccessible, falling back would silently select another cluster.
-        let falls_back = matches!(own.try_exists(), Ok(false)) && kubectl.exists();
-        vec![if falls_back { kubectl } else { own }]
+        Ok(selection)
+    }
+
+    /// The name of the selected context.
+    pub fn context_name(&self) -> Result<String> {
+        Ok(self.read()?.name().to_owned())
     }
 
     /// These flags as command-line arguments.
@@ -87,7 +125,7 @@ impl KubeconfigArgs {
     }
 
     fn read(&self) -> Result<MergedKubeconfig> {
-        MergedKubeconfig::read(&self.files(), self.context.as_deref())
+        self.selection()?.read()
     }
 
     async fn resolve(&self, merged: &MergedKubeconfig) -> Result<ClientConfig> {
@@ -104,6 +142,28 @@ impl KubeconfigArgs {
             _ => Ok(config),
         }
     }
+}
+
+/// The files of `KUBECONFIG` that exist, each once. If none exists, the first is returned, so that the error names it.
+fn listed_files(variable: &OsStr) -> Vec<PathBuf> {
+    let listed = || std::env::split_paths(variable).filter(|path| !path.as_os_str().is_empty());
+    let mut files = Vec::new();
+    for path in listed() {
+        if !matches!(path.try_exists(), Ok(false)) && !files.contains(&path) {
+            files.push(path);
+        }
+    }
+    if files.is_empty() {
+        files.extend(listed().next());
+    }
+    files
+}
+
+/// Prints a remark about the choice of the cluster, once per process.
+fn note(message: &str) {
+    static NOTE: Once = Once::new();
+    let line = [Style::Warning.of("note:"), " ".into(), message.into()];
+    NOTE.call_once(|| style::write_stderr_line(&line));
 }
 
 /// Reads the current context of a kubeconfig that Kontiki has written, without a proxy, impersonation or credential plugin.
@@ -192,6 +252,16 @@ mod tests {
         assert_eq!(files::read(&path).unwrap(), edited);
         write(2);
         assert_eq!(read(&path).unwrap().server, "https://127.0.0.1:2");
+    }
+
+    #[test]
+    fn variable_may_list_missing_and_repeated_files() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let list = format!(":/nonexistent:{0}:{0}", file.path().display());
+        assert_eq!(listed_files(list.as_ref()), [file.path()]);
+        let missing = listed_files("/nonexistent/a:/nonexistent/b".as_ref());
+        assert_eq!(missing, [Path::new("/nonexistent/a")]);
+        assert!(listed_files(":".as_ref()).is_empty());
     }
 
     #[test]

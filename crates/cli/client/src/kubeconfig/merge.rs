@@ -21,6 +21,7 @@ use crate::config::{ClientConfig, ConnectOptions};
 pub struct MergedKubeconfig {
     /// The file names, for errors.
     files: String,
+    name: String,
     context: Context,
     cluster: Cluster,
     user: AuthInfo,
@@ -47,7 +48,11 @@ impl MergedKubeconfig {
         let entry = contexts.iter().find(|entry| entry.name == name);
         let Some(context) = entry.and_then(|entry| entry.context.clone()) else {
             let names: Vec<&str> = contexts.iter().map(|entry| &*entry.name).collect();
-            let names = names.join(", ");
+            let names = if names.is_empty() {
+                "none".to_owned()
+            } else {
+                names.join(", ")
+            };
             bail!("there is no context {name:?} in {files}, which has: {names}");
         };
         let cluster = kubeconfig
@@ -68,10 +73,16 @@ impl MergedKubeconfig {
         };
         Ok(Self {
             files,
+            name,
             context,
             cluster,
             user: user.unwrap_or_default(),
         })
+    }
+
+    /// The name of the context.
+    pub fn name(&self) -> &str {
+        &self.name
     }
 
     pub fn namespace(&self) -> &str {
@@ -97,13 +108,9 @@ impl MergedKubeconfig {
 
     /// The server, its authorities, and the credentials that come from files.
     pub fn static_config(&self) -> Result<ClientConfig> {
-        let Self { cluster, user, .. } = self;
+        let user = &self.user;
         // `kube-client` only exposes the key and the token by serializing them.
         let secrets = serde_json::to_value(user)?;
-        let ca = pem(
-            cluster.certificate_authority_data.as_deref(),
-            cluster.certificate_authority.as_deref(),
-        )?;
         let cert = pem(
             user.client_certificate_data.as_deref(),
             user.client_certificate.as_deref(),
@@ -118,23 +125,49 @@ impl MergedKubeconfig {
             (None, Some(file)) => Some(files::read(Path::new(file))?.trim().to_owned()),
             (None, None) => None,
         };
-        let (files, name) = (&self.files, self.cluster_name());
-        let server = normalize_server(cluster.server.as_deref().unwrap_or_default())
-            .with_context(|| format!("{files}: invalid server of cluster {name:?}"))?;
         Ok(ClientConfig {
-            server,
-            ca_pem: ca.unwrap_or_default(),
             identity: cert.zip(key).map(|(cert_pem, key_pem)| CertKeyPair {
                 cert_pem,
                 key_pem: elliptic::from_kubeconfig(&key_pem),
             }),
             token,
+            ..self.server_config()?
+        })
+    }
+
+    /// The server and the way to it, without credentials.
+    pub fn anonymous_config(&self) -> Result<ClientConfig> {
+        let mut config = self.server_config()?;
+        config.options.proxy = self.proxy()?;
+        Ok(config)
+    }
+
+    fn server_config(&self) -> Result<ClientConfig> {
+        let (files, name, cluster) = (&self.files, self.cluster_name(), &self.cluster);
+        let server = normalize_server(cluster.server.as_deref().unwrap_or_default())
+            .with_context(|| format!("{files}: invalid server of cluster {name:?}"))?;
+        Ok(ClientConfig {
+            server,
+            ca_pem: self.ca_pem()?,
+            identity: None,
+            token: None,
             options: ConnectOptions {
                 skips_tls_verification: cluster.insecure_skip_tls_verify == Some(true),
                 tls_server_name: cluster.tls_server_name.clone(),
                 ..ConnectOptions::default()
             },
         })
+    }
+
+    /// The authorities of the server; empty for the system's roots.
+    pub fn ca_pem(&self) -> Result<String> {
+        let data = self.cluster.certificate_authority_data.as_deref();
+        Ok(pem(data, self.cluster.certificate_authority.as_deref())?.unwrap_or_default())
+    }
+
+    pub fn uses_https(&self) -> bool {
+        let server = self.cluster.server.as_deref().unwrap_or_default();
+        !server.starts_with("http://")
     }
 
     /// The cluster's `proxy-url`. Unlike kubectl, commands never use `HTTPS_PROXY`: scripts that set it for other programs rely
@@ -192,8 +225,8 @@ impl MergedKubeconfig {
             (config.identity.is_some() || is_set("token")) && !is_set("exec"),
             "{problem}; remove them, and use a client certificate, a token or an exec plugin"
         );
-        let warning = format!("warning: {problem}; using its certificate or token instead");
-        WARNING.call_once(|| output::write_stderr_line(&warning));
+        let warning = format!("{problem}; using its certificate or token instead");
+        WARNING.call_once(|| output::warn(&warning));
         Ok(())
     }
 
@@ -211,7 +244,7 @@ fn non_empty(text: Option<&str>) -> Option<&str> {
     text.filter(|text| !text.is_empty())
 }
 
-fn read_file(path: &Path) -> Result<Kubeconfig> {
+pub(super) fn read_file(path: &Path) -> Result<Kubeconfig> {
     // For better errors than those of `kube-client`, which also panics on truncated UTF-16.
     let mut readable = files::read(path);
     if matches!(path.try_exists(), Ok(false)) {
