@@ -9,9 +9,10 @@ use kontiki_bench::{
 };
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_io::output;
 use kontiki_local::layout::Layout;
 use serde_json::json;
+
+use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -46,9 +47,8 @@ pub struct Args {
     /// Also measure the CPU time and memory of this process; repeatable
     #[arg(long = "pid", value_name = "NAME=PID", value_parser = named_process)]
     named: Vec<(String, i32)>,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
 }
 
 fn names() -> impl Iterator<Item = &'static str> {
@@ -57,16 +57,15 @@ fn names() -> impl Iterator<Item = &'static str> {
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let as_json = args.json;
+    let format = args.format;
     let report = match IN_PROCESS.iter().find(|bench| bench.name == args.name) {
         Some(bench) => in_process(bench, &args)?,
         None => against_cluster(args).await?,
     };
-    if as_json {
-        output::json(&report.to_json())
-    } else {
-        report.print()
+    if format.is_document() {
+        return format.print(&report.to_json());
     }
+    report.print();
     Ok(())
 }
 

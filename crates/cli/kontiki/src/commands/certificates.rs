@@ -23,6 +23,8 @@ use kontiki_proto::cluster::{
 };
 use serde_json::json;
 
+use crate::format::FormatArgs;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
@@ -37,9 +39,8 @@ pub struct Args {
 enum Action {
     /// Show when each replica's certificates expire, and which machines have not adopted new authorities yet
     Status {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// Renew the administrator's key and certificate, and the trusted authorities in this kubeconfig
     Renew,
@@ -53,9 +54,8 @@ enum Action {
     },
     /// List the revoked nodes, gateways and users
     Revocations {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// Replace the certificate authorities, all certificates and the key of ServiceAccount tokens, and renew this kubeconfig
     Rotate {
@@ -75,8 +75,10 @@ enum Action {
 pub async fn run(args: Args) -> Result<()> {
     let kubeconfig = &args.kubeconfig;
     match args.action {
-        Action::Status { json: true } => output::json(&to_json(&status(kubeconfig).await?)),
-        Action::Status { json: false } => print(&status(kubeconfig).await?),
+        Action::Status { format } if format.is_document() => {
+            format.print(&to_json(&status(kubeconfig).await?))?
+        }
+        Action::Status { .. } => print(&status(kubeconfig).await?),
         Action::Renew => {
             renew(kubeconfig, KeyChange::IfPossible).await?;
             let files = kubeconfig.files();
@@ -84,7 +86,7 @@ pub async fn run(args: Args) -> Result<()> {
             println!("Renewed {}", files.join(", "));
         }
         Action::Revoke { holder, name } => revoke::revoke(kubeconfig, holder, &name).await?,
-        Action::Revocations { json } => revoke::list(kubeconfig, json).await?,
+        Action::Revocations { format } => revoke::list(kubeconfig, format).await?,
         Action::Rotate {
             retire,
             wait,

@@ -12,6 +12,8 @@ use kontiki_proto::cluster::{
 };
 use serde_json::{Value, json};
 
+use crate::format::FormatArgs;
+
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
@@ -26,9 +28,8 @@ pub struct Args {
 enum Action {
     /// Show each replica's keys, and how many objects and log entries each key encrypts
     Status {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// Encrypt everything with new keys and delete the old ones
     Rotate {
@@ -41,8 +42,10 @@ enum Action {
 pub async fn run(args: Args) -> Result<()> {
     let mut cluster = args.kubeconfig.cluster_client().await?;
     match args.action {
-        Action::Status { json: true } => output::json(&to_json(&status(&mut cluster).await?)),
-        Action::Status { json: false } => print(&status(&mut cluster).await?),
+        Action::Status { format } if format.is_document() => {
+            format.print(&to_json(&status(&mut cluster).await?))?
+        }
+        Action::Status { .. } => print(&status(&mut cluster).await?),
         Action::Rotate { wait } => rotate(&mut cluster, Duration::from_secs(wait)).await?,
     }
     Ok(())

@@ -8,11 +8,17 @@ use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_grpc::free_space::{self, FreeBytes};
 use kontiki_io::output;
+use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
     AddMemberRequest, GetStatusRequest, Member, PromoteMemberRequest, RemoveMemberRequest,
     TransferLeadershipRequest,
 };
 use serde_json::{Value, json};
+
+use crate::format::FormatArgs;
+
+/// The free space below which the alert `KontikiDiskLow` fires.
+pub const LOW_DISK_BYTES: u64 = 2 << 30;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -26,9 +32,8 @@ pub struct Args {
 enum Action {
     /// List the replicas
     List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// Add a running replica as a learner, wait until it has caught up, and promote it to a voter
     Add {
@@ -73,13 +78,13 @@ pub async fn run(args: Args) -> Result<()> {
     }
     let mut cluster = args.kubeconfig.cluster_client().await?;
     match args.action {
-        Action::List { json } => {
+        Action::List { format } => {
             let status = cluster.get_status(GetStatusRequest {}).await;
             let status = status.map_err(grpc::status_error)?;
             let free = free_space::read(status.metadata());
             let members = status.into_inner().members;
-            if json {
-                output::json(&members_json(&members, &free));
+            if format.is_document() {
+                format.print(&members_json(&members, &free))?;
             } else {
                 print_members(&members, &free);
             }
@@ -145,31 +150,42 @@ pub fn print_members(members: &[Member], free: &FreeBytes) {
             (false, true) => "follower",
             (false, false) => "learner",
         };
+        let matched = member.matched_index;
+        let state = if member.away {
+            Style::Bad.of("away")
+        } else {
+            Style::Good.of("up")
+        };
+        let free = match free.get(&member.id) {
+            Some(&bytes @ ..LOW_DISK_BYTES) => Style::Warning.of(output::size(bytes)),
+            Some(&bytes) => output::size(bytes).into(),
+            None => "-".into(),
+        };
         vec![
-            member.id.to_string(),
-            member.name.clone(),
-            role.to_owned(),
-            member.peer_endpoint.clone(),
-            member.api_endpoint.clone(),
-            member
-                .matched_index
-                .map_or_else(|| "-".into(), |index| index.to_string()),
-            if member.away { "away" } else { "up" }.to_owned(),
-            free.get(&member.id).map_or_else(|| "-".into(), size),
+            member.id.to_string().into(),
+            member.name.as_str().into(),
+            role.into(),
+            member.peer_endpoint.as_str().into(),
+            member.api_endpoint.as_str().into(),
+            matched.map_or_else(|| "-".into(), |it| it.to_string().into()),
+            state,
+            free,
         ]
     };
     let rows: Vec<_> = members.iter().map(row).collect();
     let headers = [
         "ID", "NAME", "ROLE", "PEER", "API", "MATCHED", "STATE", "FREE",
     ];
-    output::table(&headers, &rows);
+    output::styled_table(&headers, &rows);
 }
 
-/// A size as a Kubernetes quantity, rounded down.
-fn size(bytes: &u64) -> String {
-    match bytes >> 20 {
-        mebibytes @ ..10_240 => format!("{mebibytes}Mi"),
-        mebibytes => format!("{}Gi", mebibytes >> 10),
+/// Red without a quorum, and yellow if a voter is away.
+pub fn quorum_style(members: &[Member]) -> Style {
+    let voters = members.iter().filter(|member| member.voter);
+    match voters.clone().filter(|member| member.away).count() {
+        0 => Style::Good,
+        n_away if n_away * 2 < voters.count() => Style::Warning,
+        _ => Style::Bad,
     }
 }
 

@@ -23,6 +23,8 @@ use kontiki_server::{IDENTITY, Identity, backup, next_cluster_id};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
+use crate::format::FormatArgs;
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -52,9 +54,8 @@ enum Action {
     Status {
         #[command(flatten)]
         source: Source,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// Create the data directory of a new cluster's first replica from a snapshot
     Restore {
@@ -81,8 +82,8 @@ pub async fn run(args: Args) -> Result<()> {
             }
             Ok(())
         }
-        Action::Status { source, json } => {
-            status(&source.fetch(&std::env::temp_dir()).await?, json)
+        Action::Status { source, format } => {
+            status(&source.fetch(&std::env::temp_dir()).await?, format)
         }
         Action::Restore {
             source,
@@ -126,7 +127,8 @@ async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> 
         persisted.with_context(unwritable)?;
         target.to_owned()
     };
-    progress.end(&format!("{size_bytes} bytes in {}", file.display()));
+    let size = output::size(size_bytes as u64);
+    progress.end(&format!("{size} in {}", file.display()));
     keep.map_or(Ok(()), |n_kept| {
         retention::keep(target, &file, n_kept.into())
     })
@@ -145,13 +147,13 @@ async fn receive(mut cluster: grpc::Cluster, file: &mut NamedTempFile) -> Result
     Ok(size_bytes)
 }
 
-fn status(snapshot: &LocalSnapshot, as_json: bool) -> Result<()> {
+fn status(snapshot: &LocalSnapshot, format: FormatArgs) -> Result<()> {
     let location = &snapshot.location;
     let summary = snapshot
         .read(|file| Ok(offline::status(file)?))
         .with_context(|| format!("{location} is not a valid snapshot"))?;
-    if as_json {
-        output::json(&json!({
+    if format.is_document() {
+        return format.print(&json!({
             "location": location,
             "clusterId": summary.cluster_id,
             "createdUnixMs": summary.created_unix_ms,
@@ -159,10 +161,12 @@ fn status(snapshot: &LocalSnapshot, as_json: bool) -> Result<()> {
             "sizeBytes": summary.size_bytes,
             "keys": summary.keys,
         }));
-        return Ok(());
     }
     let created = kontiki_apimachinery::time::rfc3339(summary.created_unix_ms / 1000 * 1000);
-    println!("{location} is intact");
+    println!(
+        "{location} is intact ({})",
+        output::size(summary.size_bytes)
+    );
     println!(
         "cluster {}, revision {}, saved {created}",
         summary.cluster_id, summary.revision

@@ -1,25 +1,25 @@
 //! `kontiki status`: an overview of replicas, nodes and pods.
 
-mod backup;
-mod pod_network;
+pub(super) mod backup;
+pub(super) mod pod_network;
 
 use anyhow::Result;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_io::output;
+use kontiki_io::style::Style;
 use kontiki_proto::cluster::{GetStatusRequest, WatchReplicasResponse};
 use serde_json::json;
 
 use self::backup::BackupStatus;
 use self::pod_network::PodNetworkStatus;
+use crate::format::FormatArgs;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
 }
 
 pub async fn run(args: Args) -> Result<()> {
@@ -33,8 +33,8 @@ pub async fn run(args: Args) -> Result<()> {
     let backup = BackupStatus::get(&client_config).await?;
     let (n_nodes, has_leader) = (status.n_nodes, status.leader_id != 0);
     let pod_network = PodNetworkStatus::get(&client_config, n_nodes, has_leader).await;
-    if args.json {
-        output::json(&json!({
+    if args.format.is_document() {
+        return args.format.print(&json!({
             "clusterId": status.cluster_id,
             "version": status.version,
             "leaderId": status.leader_id,
@@ -51,22 +51,33 @@ pub async fn run(args: Args) -> Result<()> {
             "backup": backup.to_json(),
             "podNetwork": pod_network.to_json(),
         }));
-        return Ok(());
     }
     println!("Kontiki {}, cluster {}", status.version, status.cluster_id);
     println!("term {}, revision {}", status.term, status.revision);
-    println!("{}", super::member::quorum(&status.members));
+    let context = args.kubeconfig.context_name()?;
+    println_styled!(format!(
+        "context {context}, at {}",
+        client_config.endpoint()
+    ));
+    let style = super::member::quorum_style(&status.members);
+    println_styled!(style.of(super::member::quorum(&status.members)));
     match virtual_ip {
         Some((address, Some(holder))) => println!("virtual IP {address} is held by {holder}"),
         Some((address, None)) => {
-            println!("virtual IP {address} is not held by any replica; check their logs");
+            let line = format!("virtual IP {address} is not held by any replica; check their logs");
+            println_styled!(Style::Bad.of(line));
         }
         None => {}
     }
     backup.print();
-    println!("nodes {} of {} ready", status.n_nodes_ready, status.n_nodes);
+    let style = match status.n_nodes_ready {
+        n_ready if n_ready < n_nodes => Style::Warning,
+        0 => Style::Plain,
+        _ => Style::Good,
+    };
+    println_styled!(style.of(format!("nodes {} of {n_nodes} ready", status.n_nodes_ready)));
     for line in pod_network.lines() {
-        println!("{line}");
+        println_styled!(Style::Bad.of(line));
     }
     println!(
         "pods {} of {} running\n",
@@ -77,7 +88,7 @@ pub async fn run(args: Args) -> Result<()> {
 }
 
 /// The virtual IP, if the cluster has one, and the name of its holder.
-fn virtual_ip(list: &WatchReplicasResponse) -> Option<(&str, Option<&str>)> {
+pub(super) fn virtual_ip(list: &WatchReplicasResponse) -> Option<(&str, Option<&str>)> {
     let holder = list.replicas.iter().find(|it| it.holds_virtual_ip);
     let holder = holder.map(|replica| replica.name.as_str());
     (!list.virtual_ip.is_empty()).then_some((&list.virtual_ip, holder))

@@ -13,6 +13,7 @@ use kontiki_proto::cluster::{ListRevocationsRequest, RevokeRequest};
 use serde_json::json;
 
 use super::KeyChange;
+use crate::format::FormatArgs;
 
 /// The kinds of holders of client certificates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -102,12 +103,12 @@ pub async fn revoke(kubeconfig: &KubeconfigArgs, holder: Holder, name: &str) -> 
 }
 
 /// Prints the latest revocation of each name.
-pub async fn list(kubeconfig: &KubeconfigArgs, as_json: bool) -> Result<()> {
+pub async fn list(kubeconfig: &KubeconfigArgs, format: FormatArgs) -> Result<()> {
     let mut service = service(kubeconfig).await?;
     let response = service.list_revocations(ListRevocationsRequest {}).await;
     let revocations = response.map_err(status_error)?.into_inner().revocations;
     let rows = revocations.iter().map(|it| (Holder::split(&it.name), it));
-    if as_json {
+    if format.is_document() {
         let objects = rows.map(|((holder, name), it)| {
             json!({
                 "kind": holder.as_str(),
@@ -116,8 +117,7 @@ pub async fn list(kubeconfig: &KubeconfigArgs, as_json: bool) -> Result<()> {
                 "revokedBy": it.revoked_by,
             })
         });
-        output::json(&objects.collect());
-        return Ok(());
+        return format.print(&objects.collect());
     }
     let rows = rows.map(|((holder, name), it)| {
         let date = kontiki_pki::date(it.revoked_unix_s);

@@ -21,6 +21,8 @@ use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use crate::format::FormatArgs;
+
 /// The new store while it is being built. It never holds a finished one, so the next attempt may delete it.
 const NEW_STORE: &str = "store.recovered";
 /// Where the old store is kept.
@@ -41,6 +43,7 @@ const EXCHANGE: [fn(&Path) -> std::io::Result<()>; 2] = [
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
+#[command(mut_group("FormatArgs", |group| group.requires("dry_run")))]
 pub struct Args {
     /// Config file of the replica, which must be stopped
     #[arg(long, conflicts_with = "data_dir")]
@@ -51,9 +54,8 @@ pub struct Args {
     /// Only report the replica's state; compare the survivors, and recover the most recent one
     #[arg(long)]
     dry_run: bool,
-    /// With --dry-run: print JSON
-    #[arg(long, requires = "dry_run")]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
     /// If the log is damaged, use what can still be read and give up the writes after it
     #[arg(long)]
     salvage: bool,
@@ -73,8 +75,8 @@ pub async fn run(args: Args) -> Result<()> {
     };
     let summary = offline::inspect_with(&dir.join(STORE), &encryption, on_damage)
         .map_err(|error| unreadable(dir, error, on_damage))?;
-    if args.json {
-        output::json(&to_json(&summary));
+    if args.format.is_document() {
+        args.format.print(&to_json(&summary))?;
     } else {
         print(&summary, last_write);
     }

@@ -4,13 +4,14 @@ use anyhow::Result;
 use kontiki_apimachinery::time::{human_since, rfc3339};
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
-use kontiki_io::output::single_line;
+use kontiki_io::output::size;
+use kontiki_io::style::Style;
 use kontiki_proto::cluster::{GetBackupStatusRequest, GetBackupStatusResponse};
 use serde_json::{Value, json};
 use tonic::Code;
 
 /// The state of a cluster's scheduled backups; `None` if it has never attempted one.
-pub struct BackupStatus(Option<GetBackupStatusResponse>);
+pub struct BackupStatus(pub Option<GetBackupStatusResponse>);
 
 impl BackupStatus {
     pub async fn get(client_config: &ClientConfig) -> Result<Self> {
@@ -51,14 +52,17 @@ impl BackupStatus {
         match &status.last {
             Some(last) => {
                 let (age, replica) = (age(last.unix_ms), &last.replica);
-                println!("last backup {age} ago, by {replica}: {}", last.location);
+                let (location, size) = (&last.location, size(last.size_bytes));
+                println_styled!(format!(
+                    "last backup {age} ago, by {replica}: {location} ({size})"
+                ));
             }
             None => println!("no backup has been completed yet"),
         }
         if let Some(failure) = &status.failure {
             let (age, replica) = (age(failure.unix_ms), &failure.replica);
-            let message = single_line(&failure.message);
-            println!("backup failed {age} ago, on {replica}: {message}");
+            let line = format!("backup failed {age} ago, on {replica}: {}", failure.message);
+            println_styled!(Style::Bad.of(line));
         }
     }
 }
