@@ -2,7 +2,6 @@
 
 use std::process::ExitCode;
 
-use clap::Parser as _;
 use kontiki_client::config::MALFORMED_TOKEN_PANIC;
 
 /// Also serves RocksDB's C++ code. With the system allocator, allocation takes a third of a write's CPU time
@@ -15,7 +14,7 @@ const BROKEN_PIPE: i32 = 141;
 
 fn main() -> ExitCode {
     set_panic_hook();
-    let cli = kontiki::commands::Cli::parse();
+    let cli = kontiki::commands::Cli::from_command_line();
     match cli.run() {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
