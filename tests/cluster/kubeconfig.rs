@@ -180,16 +180,48 @@ fn errors_do_not_quote_a_plugins_output_or_the_kubeconfig() {
 }
 
 #[test]
-fn kubectls_config_is_the_last_resort() {
+fn kubectls_context_comes_before_the_local_cluster() {
     let fixture = Fixture::new();
     fixture.assert_fails_with("kontiki up");
-    let kubectl = fixture.write_kubeconfig(with_ca(), json!({"token": fixture.token}));
-    fixture.assert_works(&[]);
-
     let own = fixture.write(".kontiki/kubeconfig", "current-context: ''\n");
     fixture.assert_fails_with(".kontiki/kubeconfig has no current context");
+    let kubectl = fixture.write_kubeconfig(with_ca(), json!({"token": fixture.token}));
+    fixture.assert_works(&[]);
     let list = format!("missing:{}:{}", text(&own), text(&kubectl));
     fixture.assert_works(&[("KUBECONFIG", &list)]);
+
+    let config = fs::read_to_string(&kubectl).unwrap();
+    let config = config.replace(
+        r#""user": "test""#,
+        r#""user": "test", "namespace": "kube-public""#,
+    );
+    fs::write(kubectl, config).unwrap();
+    fixture.assert_works(&[]);
+    fixture
+        .cluster
+        .run_ok(&["history", "configmap/probe", "-n", "kube-public"]);
+}
+
+#[test]
+fn foreign_context_is_passed_over_without_a_request_or_a_login() {
+    let mut fixture = Fixture::new();
+    let foreign = TcpListener::bind("127.0.0.1:0").unwrap();
+    fixture.server = format!("https://{}", foreign.local_addr().unwrap());
+    let authority = kontiki_pki::Authority::generate("kubernetes").unwrap();
+    fixture.write("ca.crt", authority.cert_pem());
+    fixture.use_plugin(&exec_credential(json!({"token": "foreign"})), 0);
+    fixture.assert_fails_with("--context test");
+
+    let own = fs::read_to_string(fixture.cluster.kubeconfig()).unwrap();
+    fixture.write(".kontiki/kubeconfig", &own);
+    for args in COMMANDS {
+        let output = fixture.run(args, &[]);
+        let notes = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{output:?}");
+        assert_eq!(notes.matches("not a Kontiki cluster").count(), 1, "{notes}");
+    }
+    foreign.set_nonblocking(true).unwrap();
+    assert!(foreign.accept().is_err() && !fixture.home.join("runs").exists());
 }
 
 #[test]

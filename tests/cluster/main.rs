@@ -6,6 +6,7 @@ mod backups;
 mod bad_input;
 mod bench;
 mod chaos;
+mod doctor;
 mod durability;
 mod encryption;
 mod failover;

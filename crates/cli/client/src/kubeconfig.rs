@@ -99,6 +99,11 @@ impl KubeconfigArgs {
         Ok(selection)
     }
 
+    /// The URL of the selected context's server.
+    pub fn server(&self) -> Result<String> {
+        Ok(self.read()?.anonymous_config()?.server)
+    }
+
     /// The name of the selected context.
     pub fn context_name(&self) -> Result<String> {
         Ok(self.read()?.name().to_owned())

@@ -1,7 +1,7 @@
 //! The command line. Each command has its own file.
 
 use anyhow::Result;
-use clap::{Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 pub mod agent;
 pub mod apply;
@@ -11,6 +11,7 @@ pub mod completion;
 pub mod compose;
 pub mod debug;
 pub mod diff;
+pub mod doctor;
 pub mod down;
 pub mod encryption;
 pub mod explain;
@@ -47,7 +48,7 @@ enum Command {
     Gateway(gateway::Args),
     /// Run one node
     Agent(agent::Args),
-    /// Explain why a pod or a workload is not running, or why it was scheduled on its node
+    /// Explain why a pod or a workload is not running, or why it got its node
     Explain(explain::Args),
     /// Show what applying manifests would change, and where new pods would be scheduled
     ///
@@ -57,6 +58,10 @@ enum Command {
     Apply(apply::Args),
     /// Show replicas, nodes and pods of a cluster
     Status(status::Args),
+    /// Check this machine and the cluster, and say how to fix each problem
+    ///
+    /// Changes nothing. Exits with 1 if it finds an error, and with 0 if it finds only warnings or nothing.
+    Doctor(doctor::Args),
     /// Show the recent versions of an object
     History(history::Args),
     /// Show what has changed in an object since a revision
@@ -88,6 +93,13 @@ enum Command {
 }
 
 impl Cli {
+    /// Parses the arguments of this process. Exits after printing the help or a usage error.
+    pub fn from_command_line() -> Self {
+        crate::help::parse(Self::command(), std::env::args_os().collect())
+            .and_then(|matches| Self::from_arg_matches(&matches))
+            .unwrap_or_else(|error| error.exit())
+    }
+
     /// Runs the selected command to completion.
     pub fn run(self) -> Result<()> {
         // One crypto provider for every TLS connection of the process.
@@ -102,6 +114,7 @@ impl Cli {
             Command::Plan(args) => block_on(plan::run(args)),
             Command::Apply(args) => block_on(apply::run(args)),
             Command::Status(args) => block_on(status::run(args)),
+            Command::Doctor(args) => block_on(doctor::run(args)),
             Command::History(args) => block_on(history::run(args)),
             Command::Diff(args) => block_on(diff::run(args)),
             Command::Undo(args) => block_on(undo::run(args)),

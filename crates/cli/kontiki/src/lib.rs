@@ -7,4 +7,5 @@ extern crate kontiki_io;
 pub mod commands;
 mod daemon;
 pub mod format;
+mod help;
 mod preflight;

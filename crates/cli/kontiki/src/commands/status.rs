@@ -1,7 +1,7 @@
 //! `kontiki status`: an overview of replicas, nodes and pods.
 
 pub(super) mod backup;
-pub(super) mod pod_network;
+mod pod_network;
 
 use anyhow::Result;
 use kontiki_client::grpc;

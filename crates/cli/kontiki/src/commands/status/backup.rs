@@ -4,7 +4,6 @@ use anyhow::Result;
 use kontiki_apimachinery::time::{human_since, rfc3339};
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
-use kontiki_io::output::size;
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{GetBackupStatusRequest, GetBackupStatusResponse};
 use serde_json::{Value, json};
@@ -52,10 +51,8 @@ impl BackupStatus {
         match &status.last {
             Some(last) => {
                 let (age, replica) = (age(last.unix_ms), &last.replica);
-                let (location, size) = (&last.location, size(last.size_bytes));
-                println_styled!(format!(
-                    "last backup {age} ago, by {replica}: {location} ({size})"
-                ));
+                let location = &last.location;
+                println_styled!(format!("last backup {age} ago, by {replica}: {location}"));
             }
             None => println!("no backup has been completed yet"),
         }

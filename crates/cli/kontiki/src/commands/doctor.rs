@@ -1,0 +1,67 @@
+//! `kontiki doctor`: checks this machine and the cluster, and says how to fix each problem. It changes nothing.
+
+mod access;
+mod cluster;
+mod local;
+mod machine;
+mod report;
+mod workloads;
+
+use std::path::PathBuf;
+
+use anyhow::Result;
+use kontiki_client::kubeconfig::{KubeconfigArgs, NoCluster};
+
+use self::report::Report;
+use crate::format::FormatArgs;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Fail on warnings too
+    #[arg(long)]
+    strict: bool,
+    /// Check the `kontiki up` cluster in this directory
+    #[arg(long, value_name = "DIR")]
+    data_dir: Option<PathBuf>,
+    /// Directory with the configs of installed replicas, nodes and gateways
+    #[arg(long, value_name = "DIR", default_value = "/etc/kontiki")]
+    config_dir: PathBuf,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub async fn run(args: Args) -> Result<()> {
+    let given = args.data_dir.as_deref().map(local::in_dir).transpose()?;
+    let own_kubeconfig = given.as_ref().map(|it| it.kubeconfig());
+    let kubeconfig = args.kubeconfig.or_file(own_kubeconfig);
+    let is_newcomer = kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>());
+    let local = given.or_else(|| local::selected(&kubeconfig));
+    let settings = local.as_ref().and_then(local::settings);
+
+    let mut report = Report::new(!args.format.is_document());
+    report.begin("machine");
+    machine::kubectl(&mut report).await;
+    let has_agent = machine::configs(&mut report, &args.config_dir);
+    if is_newcomer || has_agent || settings.as_ref().is_some_and(|it| it.nodes > 0) {
+        machine::node_requirements(&mut report).await;
+    }
+    if is_newcomer || has_agent || local.is_some() {
+        machine::resources(&mut report, local.as_ref());
+    }
+    if is_newcomer {
+        machine::default_port(&mut report);
+    }
+
+    report.begin("cluster");
+    let is_running = local.is_none_or(|layout| local::check(&mut report, &layout));
+    if let Some(config) = access::check(&mut report, &kubeconfig, is_running).await {
+        cluster::check(&mut report, &config, settings.is_some()).await;
+    }
+
+    if args.format.is_document() {
+        args.format.print(&report.to_json())?;
+    }
+    report.finish(args.strict)
+}

@@ -1,0 +1,78 @@
+//! The checks of the processes of a `kontiki up` cluster.
+
+use std::path::Path;
+
+use anyhow::{Result, ensure};
+use kontiki_client::kubeconfig::{self, KubeconfigArgs};
+use kontiki_io::files;
+use kontiki_local::layout::Layout;
+use kontiki_local::process::Process;
+use kontiki_local::settings::Settings;
+
+use super::report::Report;
+
+const CHECK: &str = "processes";
+
+/// The cluster that `--data-dir` names.
+pub fn in_dir(dir: &Path) -> Result<Layout> {
+    let layout = Layout::new(dir);
+    let dir = dir.display();
+    ensure!(
+        layout.has_cluster()?,
+        "there is no cluster in {dir}; `kontiki list` shows the local clusters"
+    );
+    Ok(layout)
+}
+
+/// The local cluster that the kubeconfig points to, if any.
+pub fn selected(args: &KubeconfigArgs) -> Option<Layout> {
+    let server = args.server().ok()?;
+    let files = args.files();
+    let beside_files = files
+        .iter()
+        .filter_map(|file| file.parent().map(Layout::new));
+    beside_files
+        .chain([Layout::new(&files::default_data_dir())])
+        .filter(|layout| settings(layout).is_some())
+        .find(|layout| kubeconfig::read(&layout.kubeconfig()).is_ok_and(|it| it.server == server))
+}
+
+pub fn settings(layout: &Layout) -> Option<Settings> {
+    kontiki_config::load(&layout.settings()).ok()
+}
+
+/// The command `kontiki up` or `kontiki down` for this cluster.
+fn command(verb: &str, layout: &Layout) -> String {
+    if layout.dir() == files::default_data_dir() {
+        return format!("kontiki {verb}");
+    }
+    let dir = layout.dir().to_string_lossy();
+    let dir = shlex::try_quote(&dir).unwrap_or_default();
+    format!("kontiki {verb} --data-dir {dir}")
+}
+
+/// Returns whether any process runs.
+pub fn check(report: &mut Report, layout: &Layout) -> bool {
+    let (up, dir) = (command("up", layout), layout.dir().display());
+    let processes = Process::all(layout);
+    if processes.iter().all(|it| it.pid().is_none()) {
+        report.error(CHECK, format!("the cluster in {dir} is stopped"), up);
+        return false;
+    }
+    let failures = processes.iter().filter_map(|it| it.check_running().err());
+    let failures: Vec<_> = failures.collect();
+    for failure in &failures {
+        let remedy = format!("`{up}` starts it again");
+        report.error(CHECK, format!("{failure:#}"), remedy);
+    }
+    if processes.iter().any(Process::runs_other_binary) {
+        let remedy = format!(
+            "run `{}`, which keeps the data, and `{up}`",
+            command("down", layout)
+        );
+        report.warn(CHECK, "some run another build of Kontiki", remedy);
+    } else if failures.is_empty() {
+        report.ok(CHECK, format!("{} running, in {dir}", processes.len()));
+    }
+    true
+}

@@ -1,0 +1,323 @@
+//! The layout of `kontiki --help`, the examples in each command's help, and advice for those who type kubectl's commands.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+
+use clap::builder::StyledStr;
+use clap::builder::styling::Style;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{ArgMatches, Command};
+
+const HEADING: Style = Style::new().bold().underline();
+const LITERAL: Style = Style::new().bold();
+
+/// The commands, in the order in which a newcomer needs them. Those that are not named here are listed under `OTHER`.
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("A cluster on this machine", &["up", "down", "list", "logs"]),
+    ("Look around", &["status", "dashboard", "doctor", "explain"]),
+    (
+        "Applications",
+        &[
+            "plan", "apply", "compose", "image", "history", "diff", "undo",
+        ],
+    ),
+    (
+        "A cluster on servers",
+        &[
+            "install",
+            "token",
+            "upgrade",
+            "uninstall",
+            "member",
+            "snapshot",
+            "certificates",
+            "encryption",
+            "debug",
+        ],
+    ),
+    (
+        "Processes that `up` and `install` start",
+        &["server", "agent", "gateway"],
+    ),
+];
+const OTHER: &str = "Other commands";
+
+const FIRST_STEPS: [(&str, &str); 5] = [
+    ("kontiki up --detach", "start a cluster on this machine"),
+    (
+        "kubectl get nodes",
+        "use it with kubectl, Helm and other tools",
+    ),
+    ("kontiki dashboard", "look at it in a browser"),
+    (
+        "kontiki doctor",
+        "find out what is wrong, and how to fix it",
+    ),
+    ("kontiki down", "stop it; --purge also deletes its data"),
+];
+
+/// The arguments of each example, and what it does. It appears in the help of the command that is its first word.
+const EXAMPLES: &[(&str, &str)] = &[
+    (
+        "up --detach",
+        "three replicas and one node, in the background",
+    ),
+    (
+        "up --servers 1 --nodes 3",
+        "one replica and three nodes, until Ctrl-C",
+    ),
+    ("down", "stop the cluster and keep its data"),
+    ("down --purge", "delete it"),
+    ("status", "the cluster of the current context"),
+    (
+        "status --context kontiki -o yaml",
+        "the local cluster, as a document",
+    ),
+    ("doctor", "check this machine and the current cluster"),
+    (
+        "doctor --strict -o json",
+        "for scripts: fail on warnings too",
+    ),
+    ("explain deployment/web", "why its pods do not run"),
+    (
+        "explain pod/db-0 -n shop",
+        "why this pod waits, or is on its node",
+    ),
+    ("plan -f app.yaml", "what would change"),
+    (
+        "apply -f app.yaml",
+        "create or update the objects in a file",
+    ),
+    ("apply -f manifests/ -n shop", "the same for a directory"),
+    ("compose up --wait", "run compose.yaml"),
+    ("compose convert", "print it as Kubernetes objects"),
+    ("image load web:v1", "copy a local image to all nodes"),
+    ("history deployment/web", "who changed what, and when"),
+    ("diff deployment/web", "what the last change did"),
+    ("undo deployment/web", "take the last change back"),
+    ("undo configmap/settings --to 1234", "return to a revision"),
+    (
+        "token create --role node",
+        "print the command that adds a node",
+    ),
+    ("member list", "the replicas and their ids"),
+    ("member remove 3", "remove a replica that is lost"),
+    (
+        "snapshot save backup.snap",
+        "save the cluster's state and keys",
+    ),
+    ("snapshot status backup.snap", "verify that file"),
+    ("certificates status", "when certificates expire"),
+    (
+        "certificates renew",
+        "renew the certificate of your kubeconfig",
+    ),
+    (
+        "debug --data-dir ~/.kontiki",
+        "include the local cluster's logs",
+    ),
+];
+
+/// Commands of kubectl that Kontiki leaves to it.
+const KUBECTL_COMMANDS: [&str; 18] = [
+    "annotate",
+    "config",
+    "cordon",
+    "cp",
+    "create",
+    "describe",
+    "drain",
+    "edit",
+    "exec",
+    "expose",
+    "get",
+    "label",
+    "patch",
+    "port-forward",
+    "rollout",
+    "run",
+    "scale",
+    "top",
+];
+/// Flags with a value that kubectl also accepts before the command.
+const LEADING_FLAGS: [&str; 4] = ["--context", "--kubeconfig", "--namespace", "-n"];
+
+/// Parses a command line, whose first word is the program.
+pub fn parse(command: Command, words: Vec<OsString>) -> Result<ArgMatches, clap::Error> {
+    let matches = arrange(command).try_get_matches_from(move_leading_flags(words));
+    matches.map_err(point_to_kubectl)
+}
+
+fn arrange(command: Command) -> Command {
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}\n{}{HEADING}Options:{HEADING:#}\n{{options}}\n\n\
+         `kontiki COMMAND --help` shows a command's flags and examples.",
+        section(
+            "First steps",
+            &FIRST_STEPS.map(|(line, what)| (line.to_owned(), what.to_owned()))
+        ),
+        grouped(&command),
+    );
+    command
+        .help_template(template)
+        .mut_subcommands(with_examples)
+}
+
+fn grouped(root: &Command) -> String {
+    let row = |command: &Command| {
+        let names = std::iter::once(command.get_name()).chain(command.get_visible_aliases());
+        let about = command.get_about().map(ToString::to_string);
+        let names = names.collect::<Vec<_>>().join(", ");
+        (format!("{names:<12}"), about.unwrap_or_default())
+    };
+    let mut text = String::new();
+    for (title, names) in GROUPS {
+        let commands = names.iter().filter_map(|name| root.find_subcommand(name));
+        text += &(section(title, &commands.map(row).collect::<Vec<_>>()) + "\n");
+    }
+    let is_listed = |name| GROUPS.iter().any(|(_, names)| names.contains(&name));
+    let others = root.get_subcommands();
+    let others = others.filter(|it| !it.is_hide_set() && !is_listed(it.get_name()));
+    text + &section(OTHER, &others.map(row).collect::<Vec<_>>()) + "\n"
+}
+
+fn with_examples(command: Command) -> Command {
+    let rows: Vec<_> = EXAMPLES
+        .iter()
+        .filter(|(line, _)| line.split(' ').next() == Some(command.get_name()))
+        .map(|(line, what)| (format!("kontiki {line}"), format!("# {what}")))
+        .collect();
+    if rows.is_empty() || command.get_after_help().is_some() {
+        return command;
+    }
+    command.after_help(section("Examples", &rows))
+}
+
+/// A heading and two columns. clap removes the styles where they are not wanted.
+fn section(title: &str, rows: &[(String, String)]) -> String {
+    let width = rows.iter().map(|(left, _)| left.len()).max().unwrap_or(0);
+    let mut text = format!("{HEADING}{title}:{HEADING:#}\n");
+    for (left, right) in rows {
+        let _ = writeln!(text, "  {LITERAL}{left:<width$}{LITERAL:#}  {right}");
+    }
+    text
+}
+
+/// Turns `kontiki --context a status` into `kontiki status --context a`.
+fn move_leading_flags(mut words: Vec<OsString>) -> Vec<OsString> {
+    let mut end = 1;
+    while let Some(word) = words.get(end).and_then(|word| word.to_str()) {
+        let (flag, n_words) = word.split_once('=').map_or((word, 2), |it| (it.0, 1));
+        if !LEADING_FLAGS.contains(&flag) {
+            break;
+        }
+        end += n_words;
+    }
+    if end < words.len() {
+        let last = words.iter().position(|word| word == "--");
+        let last = last.unwrap_or(words.len()).max(end);
+        words[1..last].rotate_left(end - 1);
+    }
+    words
+}
+
+fn point_to_kubectl(mut error: clap::Error) -> clap::Error {
+    if error.kind() == ErrorKind::InvalidSubcommand
+        && let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand)
+        && KUBECTL_COMMANDS.contains(&name.as_str())
+    {
+        let tip = StyledStr::from(format!("use `kubectl {name}`, which works with Kontiki"));
+        error.remove(ContextKind::SuggestedSubcommand);
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip]));
+    }
+    error
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory as _;
+
+    use super::*;
+    use crate::commands::Cli;
+
+    fn words(line: &str) -> Vec<OsString> {
+        let words = std::iter::once("kontiki").chain(line.split_whitespace());
+        words.map(OsString::from).collect()
+    }
+
+    fn message(line: &str) -> String {
+        parse(Cli::command(), words(line)).unwrap_err().to_string()
+    }
+
+    #[test]
+    fn help_lists_every_command_once() {
+        let (help, root) = (message("--help"), Cli::command());
+        let first_words = || {
+            help.lines()
+                .filter_map(|line| line.strip_prefix("  ")?.split([' ', ',']).next())
+        };
+        for command in root.get_subcommands().filter(|it| !it.is_hide_set()) {
+            let name = command.get_name();
+            assert_eq!(first_words().filter(|it| *it == name).count(), 1, "{name}");
+        }
+        for name in GROUPS.iter().flat_map(|(_, names)| *names) {
+            assert!(root.find_subcommand(name).is_some(), "{name}");
+        }
+        assert!(help.lines().all(|line| line.len() <= 100), "{help}");
+    }
+
+    #[test]
+    fn examples_are_valid_and_shown() {
+        let first_steps = FIRST_STEPS
+            .iter()
+            .filter_map(|it| it.0.strip_prefix("kontiki "));
+        for line in EXAMPLES.iter().map(|it| it.0).chain(first_steps) {
+            assert!(parse(Cli::command(), words(line)).is_ok(), "{line}");
+        }
+        assert!(message("undo --help").contains("kontiki undo deployment/web"));
+    }
+
+    #[test]
+    fn every_command_with_json_has_the_output_flag() {
+        let root = Cli::command();
+        let mut pending = vec![&root];
+        while let Some(command) = pending.pop() {
+            let has = |flag| {
+                command
+                    .get_arguments()
+                    .any(|it| it.get_long() == Some(flag))
+            };
+            assert!(!has("json") || has("output"), "{}", command.get_name());
+            pending.extend(command.get_subcommands());
+        }
+    }
+
+    #[test]
+    fn flags_of_kubectl_may_precede_the_command() {
+        for (line, expected) in [
+            (
+                "--context a -n=b image load c",
+                "image load c --context a -n=b",
+            ),
+            ("-n a explain -- b", "explain -n a -- b"),
+            ("status --context a", "status --context a"),
+            ("--context", "--context"),
+            ("", ""),
+        ] {
+            assert_eq!(move_leading_flags(words(line)), words(expected));
+        }
+    }
+
+    #[test]
+    fn commands_of_kubectl_get_a_tip() {
+        assert!(message("get pods").contains("use `kubectl get`"));
+        assert!(!message("stauts").contains("kubectl"));
+    }
+
+    #[test]
+    fn recovery_only_prints_a_document_in_a_dry_run() {
+        for flag in ["--json", "-o yaml"] {
+            assert!(message(&format!("member recover {flag}")).contains("--dry-run"));
+        }
+    }
+}

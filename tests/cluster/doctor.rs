@@ -1,0 +1,90 @@
+//! `kontiki doctor` on a machine without a cluster, and with a running and a stopped one.
+
+use std::path::Path;
+use std::process::{Command, Output};
+
+use kontiki_tests::{LocalCluster, kontiki_binary};
+use serde_json::Value;
+
+/// Runs the command in an empty home directory, without kubectl and without Docker.
+fn doctor(home: &Path, args: &[&str], env: &[(&str, &str)]) -> Output {
+    let socket = home.join("docker.sock");
+    Command::new(kontiki_binary())
+        .args(["doctor", "--config-dir"])
+        .arg(home)
+        .args(args)
+        .env_clear()
+        .env("HOME", home)
+        .env("PATH", home)
+        .env("DOCKER_HOST", format!("unix://{}", socket.display()))
+        .envs(env.iter().copied())
+        .output()
+        .unwrap()
+}
+
+/// The first finding of a check.
+#[track_caller]
+fn finding(output: &Output, check: &str) -> Value {
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let mut findings = report["findings"].as_array().unwrap().iter();
+    let found = findings.find(|it| it["check"] == check);
+    found
+        .unwrap_or_else(|| panic!("no {check}: {report}"))
+        .clone()
+}
+
+#[test]
+fn newcomer_is_told_what_to_install() {
+    let home = tempfile::tempdir().unwrap();
+    let output = doctor(home.path(), &["-o", "json"], &[]);
+    assert_eq!(output.status.code(), Some(1));
+    for (check, status, remedy) in [
+        ("kubectl", "warning", "install kubectl"),
+        ("docker", "error", "install Docker"),
+        ("kubeconfig", "warning", "kontiki up"),
+    ] {
+        let finding = finding(&output, check);
+        assert_eq!(finding["status"], status, "{finding}");
+        assert!(
+            finding["remedy"].as_str().unwrap().contains(remedy),
+            "{finding}"
+        );
+    }
+    assert_eq!(std::fs::read_dir(home.path()).unwrap().count(), 0);
+
+    let has_colour = |env| doctor(home.path(), &[], env).stdout.contains(&0x1b);
+    assert!(!has_colour(&[("TERM", "xterm")]));
+    assert!(has_colour(&[("CLICOLOR_FORCE", "1")]));
+    assert!(!has_colour(&[("CLICOLOR_FORCE", "1"), ("NO_COLOR", "1")]));
+}
+
+#[test]
+fn running_cluster_passes_and_stopped_one_fails() {
+    let cluster = LocalCluster::up(1, 0);
+    let kubeconfig = cluster.kubeconfig();
+    let env = [("KUBECONFIG", kubeconfig.to_str().unwrap())];
+    let output = doctor(cluster.scratch(), &["--json"], &env);
+    assert!(output.status.success(), "{output:?}");
+    for check in [
+        "processes",
+        "kubeconfig",
+        "api",
+        "replicas",
+        "certificates",
+        "pods",
+    ] {
+        assert_eq!(finding(&output, check)["status"], "ok", "{check}");
+    }
+    assert_eq!(finding(&output, "nodes")["status"], "warning");
+    assert!(
+        cluster
+            .run_ok(&["member", "list", "-o", "yaml"])
+            .contains("leader: true")
+    );
+
+    cluster.run_ok(&["down"]);
+    let output = doctor(cluster.scratch(), &["--json"], &env);
+    assert_eq!(output.status.code(), Some(1));
+    let remedy = finding(&output, "processes")["remedy"].to_string();
+    assert!(remedy.contains("kontiki up --data-dir"), "{remedy}");
+}
