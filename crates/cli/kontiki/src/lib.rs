@@ -6,4 +6,6 @@ extern crate kontiki_io;
 
 pub mod commands;
 mod daemon;
+pub mod format;
+mod help;
 mod preflight;
