@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use anyhow::{Context as _, Result, anyhow};
 use bytes::Bytes;
 use futures::Stream;
+use futures::future::BoxFuture;
 use http::{HeaderName, HeaderValue};
 use kube_client::client::Body;
 use serde_json::Value;
@@ -15,6 +16,51 @@ use crate::https::{self, Response};
 
 /// The `limit` of each page of a list.
 const PAGE_SIZE: usize = 500;
+
+/// Carries the requests of an [`ObjectClient`](crate::objects::ObjectClient): over the network, or within a replica.
+pub trait Transport: Send + Sync {
+    /// Sends a request and reads the whole response. Both are JSON, unless `headers` say otherwise.
+    fn request<'a>(
+        &'a self,
+        method: &'a str,
+        path: &'a str,
+        headers: &'a [(HeaderName, &'static str)],
+        body: Bytes,
+    ) -> BoxFuture<'a, Result<Response>>;
+}
+
+impl Transport for ApiClient {
+    fn request<'a>(
+        &'a self,
+        method: &'a str,
+        path: &'a str,
+        headers: &'a [(HeaderName, &'static str)],
+        body: Bytes,
+    ) -> BoxFuture<'a, Result<Response>> {
+        Box::pin(self.send_with(method, path, headers, body))
+    }
+}
+
+/// Visits all objects of a collection, page by page.
+pub(crate) async fn list(
+    transport: &dyn Transport,
+    path: &str,
+    mut visit: impl FnMut(&Value),
+) -> Result<()> {
+    let mut token = String::new();
+    loop {
+        let query = format!("{path}?limit={PAGE_SIZE}&continue={token}");
+        let page = transport.request("GET", &query, &[], Bytes::new());
+        let page = page.await?.json()?;
+        let items = page["items"].as_array();
+        let items = items.context("the response is not a list")?;
+        items.iter().for_each(&mut visit);
+        token = match page["metadata"]["continue"].as_str() {
+            Some(next) if !next.is_empty() => next.to_owned(),
+            _ => return Ok(()),
+        };
+    }
+}
 
 /// A client of one API server, with a connection pool.
 pub struct ApiClient {
@@ -52,20 +98,18 @@ impl ApiClient {
         https::read_response(response.map_err(|error| self.explain(&error))?).await
     }
 
-    /// Visits all objects of a collection, page by page.
-    pub async fn list(&self, path: &str, mut visit: impl FnMut(&Value)) -> Result<()> {
-        let mut token = String::new();
-        loop {
-            let query = format!("{path}?limit={PAGE_SIZE}&continue={token}");
-            let page = self.get(&query).await?.json()?;
-            let items = page["items"].as_array();
-            let items = items.context("the response is not a list")?;
-            items.iter().for_each(&mut visit);
-            token = match page["metadata"]["continue"].as_str() {
-                Some(next) if !next.is_empty() => next.to_owned(),
-                _ => return Ok(()),
-            };
-        }
+    /// Sends a request with the client's credentials, and returns the response before its body is read. It can be upgraded.
+    pub async fn forward(&self, request: http::Request<Bytes>) -> Result<http::Response<Body>> {
+        let mut request = request.map(Body::from);
+        request.headers_mut().extend(self.config.auth_headers()?);
+        let request = self.config.authorize(request).await?;
+        let response = self.inner.send(request).await;
+        response.map_err(|error| self.explain(&error))
+    }
+
+    /// Visits all objects of a collection.
+    pub async fn list(&self, path: &str, visit: impl FnMut(&Value)) -> Result<()> {
+        list(self, path, visit).await
     }
 
     /// POSTs a tar archive of any length. It uses the bare client, because `kube-client` cannot stream a request body.

@@ -2,10 +2,12 @@
 
 use std::fmt;
 
-use serde_json::{Map, Value};
+use serde_json::{Map, Value, json};
 
 /// Longer values are truncated to this many characters.
 const MAX_VALUE_CHARS: usize = 120;
+/// Longer paths are truncated, because the path of each field repeats the names of all its parents.
+const MAX_PATH_BYTES: usize = 1024;
 
 /// A field that was changed, added or removed.
 #[derive(Debug, Clone, PartialEq)]
@@ -14,6 +16,12 @@ pub struct Difference {
     pub path: String,
     pub old: Option<Value>,
     pub new: Option<Value>,
+}
+
+impl Difference {
+    pub fn to_json(&self) -> Value {
+        json!({"path": self.path, "old": self.old, "new": self.new})
+    }
 }
 
 impl fmt::Display for Difference {
@@ -84,12 +92,15 @@ fn by_name(
 ) {
     let added = new.keys().filter(|name| !old.contains_key(*name));
     for name in old.keys().chain(added) {
-        let path = match name.starts_with('[') {
+        let mut path = match name.starts_with('[') {
             _ if path.is_empty() => name.clone(),
             true => format!("{path}{name}"),
             false if name.contains('.') => format!("{path}[{name}]"),
             false => format!("{path}.{name}"),
         };
+        if path.len() > MAX_PATH_BYTES {
+            path = format!("{}…", &path[..path.floor_char_boundary(MAX_PATH_BYTES)]);
+        }
         compare(&path, old.get(name), new.get(name), found);
     }
 }
@@ -109,8 +120,6 @@ fn items_by_name(list: &Value) -> Option<Map<String, Value>> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]
@@ -141,5 +150,13 @@ mod tests {
             ]
         );
         assert!(between(&new, &new).is_empty());
+    }
+
+    #[test]
+    fn long_name_is_not_repeated_for_each_field_below_it() {
+        let new = json!({"é".repeat(100_000): {"a": 1, "b": {"c": 2}}});
+        let found = between(&json!({}), &new);
+        assert_eq!(found.len(), 2);
+        assert!(found.iter().all(|it| it.path.len() < 2 * MAX_PATH_BYTES));
     }
 }

@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 use crate::config::ClientConfig;
-use crate::transport;
+use crate::{error, transport};
 
 /// Size limit of a buffered response, and of one line of a stream.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -317,6 +317,7 @@ impl Response {
         }
         let value: Value = serde_json::from_slice(&self.body).unwrap_or_default();
         let message = value["message"].as_str().unwrap_or("no message");
-        bail!("{message} ({})", self.code)
+        let message = format!("{message} ({})", self.code);
+        Err(error::from_code(self.code, message))
     }
 }

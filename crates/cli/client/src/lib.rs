@@ -7,6 +7,8 @@
 pub mod api;
 pub mod config;
 pub mod diff;
+pub mod error;
+pub mod follow;
 pub mod grpc;
 pub mod history;
 pub mod https;

@@ -71,7 +71,7 @@ pub fn parse(text: &str, name: &str, objects: &mut Vec<Value>) -> Result<()> {
 }
 
 /// Adds an object, or the items of a List. The parser limits how deeply Lists can be nested.
-fn collect(mut document: Value, name: &str, objects: &mut Vec<Value>) -> Result<()> {
+pub fn collect(mut document: Value, name: &str, objects: &mut Vec<Value>) -> Result<()> {
     let kind = document["kind"].as_str().unwrap_or_default().to_owned();
     let Some(item_kind) = kind
         .strip_suffix("List")

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use serde_json::Value;
 
-use crate::api::ApiClient;
+use crate::api::{self, Transport};
 use crate::https::Response;
 use crate::json::{items, text};
 use crate::kubeconfig::KubeconfigArgs;
@@ -19,7 +19,7 @@ pub const MANAGER: &str = "kontiki";
 
 /// A client for objects of any kind, with the cluster's discovery information and the default namespace.
 pub struct ObjectClient {
-    api: ApiClient,
+    api: Box<dyn Transport>,
     resources: Vec<Resource>,
     /// The context's namespace.
     pub namespace: String,
@@ -78,10 +78,16 @@ impl Resource {
 impl ObjectClient {
     /// Connects and runs discovery.
     pub async fn connect(kubeconfig: &KubeconfigArgs) -> Result<Self> {
+        let api = kubeconfig.api_client().await?;
+        Self::discover(Box::new(api), kubeconfig.namespace()?).await
+    }
+
+    /// Runs discovery over any transport.
+    pub async fn discover(api: Box<dyn Transport>, namespace: String) -> Result<Self> {
         let mut client = Self {
-            api: kubeconfig.api_client().await?,
+            api,
             resources: Vec::new(),
-            namespace: kubeconfig.namespace()?,
+            namespace,
             manager: MANAGER,
         };
         client.refresh_discovery().await?;
@@ -93,7 +99,7 @@ impl ObjectClient {
         self.resources.clear();
         for root in ["/api", "/apis"] {
             let headers = [(ACCEPT, DISCOVERY)];
-            let response = self.api.send_with("GET", root, &headers, Bytes::new());
+            let response = self.api.request("GET", root, &headers, Bytes::new());
             self.resources.extend(discovered(&response.await?.json()?));
         }
         Ok(())
@@ -122,12 +128,12 @@ impl ObjectClient {
 
     pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
-        self.api.send_with(method, path, &[], body).await
+        self.api.request(method, path, &[], body).await
     }
 
     /// Visits all objects of a collection.
     pub async fn list(&self, path: &str, visit: impl FnMut(&Value)) -> Result<()> {
-        self.api.list(path, visit).await
+        api::list(&*self.api, path, visit).await
     }
 
     /// Returns `None` if the object does not exist.
@@ -163,7 +169,7 @@ impl ObjectClient {
         let path = format!("{path}?fieldManager={}&force=true{query}", self.manager);
         let headers = [(CONTENT_TYPE, "application/apply-patch+yaml")];
         let body = Bytes::from(object.to_string());
-        self.api.send_with("PATCH", &path, &headers, body).await
+        self.api.request("PATCH", &path, &headers, body).await
     }
 }
 

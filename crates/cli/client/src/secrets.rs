@@ -1,11 +1,12 @@
 //! Hides the values of Secrets in command output: in objects, in differences, and in the server's errors.
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use crate::diff::Difference;
+use crate::error::{reason_of, with_reason};
 
 /// Printed in place of a value.
 const HIDDEN: &str = "(hidden)";
@@ -61,7 +62,7 @@ fn is_manifest(annotation: &Value) -> bool {
 pub fn mask_error<T>(result: Result<T>, object: &Value) -> Result<T> {
     result.map_err(|error| {
         if is_secret(object) {
-            anyhow!(mask_text(format!("{error:#}"), object))
+            with_reason(reason_of(&error), mask_text(format!("{error:#}"), object))
         } else {
             error
         }
@@ -114,6 +115,7 @@ fn hide(text: &str, value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use anyhow::anyhow;
     use serde_json::json;
 
     use super::*;

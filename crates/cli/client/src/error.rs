@@ -1,0 +1,35 @@
+//! Errors that keep their reason, so that a server that acts for a client can respond with the right status code.
+
+use kontiki_base::status::Reason;
+
+/// A failure with the reason that the API has, or would have, for it.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+struct ReasonedError {
+    reason: Reason,
+    message: String,
+}
+
+/// An error that only displays its message.
+pub fn with_reason(reason: Reason, message: impl Into<String>) -> anyhow::Error {
+    let message = message.into();
+    ReasonedError { reason, message }.into()
+}
+
+/// The error for a response with this HTTP status code.
+pub(crate) fn from_code(code: u16, message: String) -> anyhow::Error {
+    let known = Reason::ALL.iter().find(|it| it.http_code() == code);
+    let reason = match (code, known) {
+        (409, _) => Reason::Conflict,
+        (_, Some(reason)) => *reason,
+        (..500, None) => Reason::BadRequest,
+        (500.., None) => Reason::ServiceUnavailable,
+    };
+    with_reason(reason, message)
+}
+
+/// The reason of an error or of its cause. An error without one is about the user's input.
+pub fn reason_of(error: &anyhow::Error) -> Reason {
+    let found = error.downcast_ref::<ReasonedError>();
+    found.map_or(Reason::BadRequest, |it| it.reason)
+}
