@@ -3,16 +3,11 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
-use kontiki_client::json::text;
+use anyhow::Result;
+use kontiki_actions::apply::apply;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_client::manifests::{Index, planned};
+use kontiki_client::manifests;
 use kontiki_client::objects::ObjectClient;
-use kontiki_client::{manifests, secrets};
-use serde_json::{Value, json};
-
-/// Attempts per object with `--check`, where concurrent status updates cause conflicts.
-const MAX_ATTEMPTS: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -34,63 +29,13 @@ pub async fn run(args: Args) -> Result<()> {
     let manifests = manifests::read(&args.filename)?;
     let mut objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.unwrap_or_else(|| objects.namespace.clone());
-    let mut planned_state = vec![None; manifests.len()];
-    if let Some(expected) = &args.check {
-        let (index, found) = Index::compute(&objects, &manifests, &namespace).await?;
-        if index != *expected {
-            bail!(
-                "the objects have changed since plan {expected}, so nothing was applied; run `kontiki plan` again"
-            );
-        }
-        planned_state = found.into_iter().map(Some).collect();
-    }
-    for (manifest, planned_state) in manifests.iter().zip(planned_state) {
-        if objects.resource_of(manifest).is_err() {
-            // An earlier manifest may have defined the kind.
-            objects.refresh_discovery().await?;
-        }
-        let resource = objects.resource_of(manifest)?;
-        let path = objects.path_of(manifest, &namespace)?;
-        let outcome = apply_one(&objects, manifest, &path, planned_state).await;
-        let name = format!(
-            "{}/{}",
-            resource.plural,
-            text(&manifest["metadata"]["name"])
-        );
-        println!("{name} {}", outcome.with_context(|| name.clone())?);
-    }
-    Ok(())
-}
-
-/// Applies one object. If `planned_state` is set, the stored object must still match it.
-async fn apply_one(
-    objects: &ObjectClient,
-    manifest: &Value,
-    path: &str,
-    planned_state: Option<Option<Value>>,
-) -> Result<&'static str> {
-    for _ in 0..MAX_ATTEMPTS {
-        let current = objects.get(path).await?;
-        let mut manifest = manifest.clone();
-        if let Some(planned_state) = &planned_state {
-            if current.as_ref().map(planned) != planned_state.as_ref().map(planned) {
-                bail!("the object has changed since the plan; run `kontiki plan` again");
-            }
-            if let Some(current) = &current {
-                let version = &current["metadata"]["resourceVersion"];
-                manifest["metadata"]["resourceVersion"] = json!(version);
-            }
-        }
-        let response = objects.apply_at(path, &manifest, "").await?;
-        if response.code == 409 && planned_state.is_some() {
-            continue; // A concurrent write, which may only have changed the status.
-        }
-        let applied = secrets::mask_error(response.json(), &manifest)?;
-        return Ok(match current {
-            None => "created",
-            Some(current) if planned(&current) == planned(&applied) => "unchanged",
-            Some(_) => "configured",
-        });
-    }
-    bail!("the object kept changing during {MAX_ATTEMPTS} attempts to apply it")
+    let report = |name: &str, outcome: &str| println!("{name} {outcome}");
+    apply(
+        &mut objects,
+        &manifests,
+        &namespace,
+        args.check.as_deref(),
+        report,
+    )
+    .await
 }

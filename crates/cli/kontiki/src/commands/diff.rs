@@ -1,6 +1,7 @@
 //! `kontiki diff KIND/NAME --revision N`: compares an object with an earlier version of it.
 
-use anyhow::{Result, bail};
+use anyhow::Result;
+use kontiki_actions::history::Comparison;
 use kontiki_client::history::ChangeType;
 
 use super::history::ObjectArgs;
@@ -17,26 +18,19 @@ pub struct Args {
 /// Prints one line per changed field.
 pub async fn run(args: Args) -> Result<()> {
     let (_, object_ref, history) = args.target.read().await?;
-    let (current, older) = history.current_and_older();
-    let earlier = match (args.revision, older.last()) {
-        (Some(revision), _) => history.at(revision)?,
-        (None, Some(before)) => before,
-        (None, None) => bail!("the object has no earlier version"),
-    };
-    let name = &object_ref.name;
+    let comparison = Comparison::new(&history, args.revision)?;
+    let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
     println!(
-        "{}/{name}: revision {} → {}",
-        object_ref.resource.plural, earlier.revision, current.revision
+        "{kind}/{name}: revision {} → {}",
+        comparison.from, comparison.to
     );
-    match (earlier.change, current.change) {
-        (ChangeType::Deleted, ChangeType::Deleted) => {}
-        (_, ChangeType::Deleted) => println!("- deleted"),
-        (ChangeType::Deleted, _) => println!("+ created"),
-        _ => {
-            for difference in current.differences(earlier) {
-                println!("{difference}");
-            }
-        }
+    match comparison.change {
+        ChangeType::Deleted => println!("- deleted"),
+        ChangeType::Created => println!("+ created"),
+        ChangeType::Initial | ChangeType::Changed => {}
+    }
+    for difference in &comparison.differences {
+        println!("{difference}");
     }
     Ok(())
 }

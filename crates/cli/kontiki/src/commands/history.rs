@@ -1,12 +1,15 @@
 //! `kontiki history KIND/NAME`: lists the versions of an object, who wrote them, and what changed.
 
 use anyhow::Result;
+use kontiki_actions::history;
 use kontiki_client::history::{ChangeType, History, ObjectRef};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
 use kontiki_io::output;
 use serde_json::json;
+
+use crate::format::FormatArgs;
 
 /// Maximum number of changed fields that a row lists.
 const MAX_LISTED_FIELDS: usize = 3;
@@ -15,11 +18,10 @@ const MAX_LISTED_FIELDS: usize = 3;
 pub struct Args {
     #[command(flatten)]
     pub(super) target: ObjectArgs,
-    /// Print JSON, with the objects
-    #[arg(long)]
-    json: bool,
-    /// Include the values of a Secret in the JSON
-    #[arg(long, requires = "json")]
+    #[command(flatten)]
+    format: FormatArgs,
+    /// Include the values of a Secret in the objects that JSON and YAML contain
+    #[arg(long, requires = "FormatArgs")]
     show_secrets: bool,
 }
 
@@ -48,21 +50,14 @@ impl ObjectArgs {
     /// Also reads the object's history.
     pub(super) async fn read(&self) -> Result<(ObjectClient, ObjectRef, History)> {
         let (objects, object_ref) = self.find().await?;
-        let history = object_ref.history(&objects).await?;
-        if history.versions.is_empty() {
-            let since = history.since;
-            anyhow::bail!(
-                "{} does not exist, and has not existed since revision {since}",
-                self.object.join("/")
-            );
-        }
+        let history = history::read(&objects, &object_ref, &self.object.join("/")).await?;
         Ok((objects, object_ref, history))
     }
 }
 
 pub async fn run(args: Args) -> Result<()> {
     let (_, _, history) = args.target.read().await?;
-    if args.json {
+    if args.format.is_document() {
         let versions = history.versions.iter().map(|version| {
             let (author, time) = version.author();
             let object = if args.show_secrets {
@@ -73,13 +68,12 @@ pub async fn run(args: Args) -> Result<()> {
             json!({"revision": version.revision, "change": describe(version.change), "by": author, "time": time,
                 "object": object})
         });
-        output::json(&json!({"since": history.since, "versions": versions.collect::<Vec<_>>()}));
-        return Ok(());
+        let document = json!({"since": history.since, "versions": versions.collect::<Vec<_>>()});
+        return args.format.print(&document);
     }
     let mut rows = Vec::new();
     for (idx, version) in history.versions.iter().enumerate() {
-        let before = idx.checked_sub(1).map(|before| &history.versions[before]);
-        let changes = before.map_or_else(Vec::new, |before| version.differences(before));
+        let changes = history::differences_at(&history, idx);
         let mut fields: Vec<&str> = changes.iter().map(|it| it.path.as_str()).collect();
         let more = fields.len().saturating_sub(MAX_LISTED_FIELDS);
         fields.truncate(MAX_LISTED_FIELDS);

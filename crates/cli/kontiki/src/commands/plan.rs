@@ -1,27 +1,18 @@
 //! `kontiki plan`: shows what applying manifests would change, where new pods would be scheduled, which pods they would
 //! preempt, and what a quota would refuse. It changes nothing.
-//!
-//! ```text
-//! manifests ─▶ server-side dry run ─▶ differences ─▶ new pods ─▶ quotas ─▶ scheduler
-//! ```
-
-mod changes;
-mod forecast;
-pub mod placement;
-mod pods;
 
 use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::exit;
 
 use anyhow::Result;
-use changes::{Action, Change};
-use forecast::Forecast;
+use kontiki_actions::plan::{Action, Change, Forecast, Plan};
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_client::manifests::{self, Index};
+use kontiki_client::manifests;
 use kontiki_client::objects::ObjectClient;
 use kontiki_io::output;
-use serde_json::{Value, json};
+
+use crate::format::FormatArgs;
 
 /// The exit code if something would change, as with Nomad's `job plan`.
 const EXIT_CHANGES: i32 = 1;
@@ -37,9 +28,8 @@ pub struct Args {
     namespace: Option<String>,
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
 }
 
 /// Prints the plan, and exits with the code for its outcome.
@@ -62,31 +52,19 @@ async fn plan(args: &Args) -> Result<bool> {
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.clone();
     let namespace = namespace.unwrap_or_else(|| objects.namespace.clone());
-    let (index, current) = Index::compute(&objects, &manifests, &namespace).await?;
-    let mut changes = Vec::new();
-    for (manifest, current) in manifests.iter().zip(current) {
-        changes.push(Change::plan(&objects, manifest, current, &namespace).await?);
-    }
-    let changed = changes.iter().any(Change::is_change);
-    let forecast = if changed {
-        Forecast::predict(&objects, &changes).await?
-    } else {
-        Forecast::default()
-    };
-    if args.json {
-        output::json(&json!({
-            "index": index,
-            "changes": changes.iter().map(Change::to_json).collect::<Vec<_>>(),
-            "pods": forecast.placements.iter().map(forecast::Placement::to_json).collect::<Vec<Value>>(),
-            "preempted": forecast.preempted,
-            "quota": forecast.rejected,
-        }));
+    let plan = Plan::new(&objects, &manifests, &namespace).await?;
+    let mut notes = Vec::new();
+    let forecast = Forecast::predict(&objects, &plan.changes, usize::MAX, &mut notes).await;
+    notes.iter().for_each(|note| eprintln!("note: {note}"));
+    let (forecast, changed) = (forecast?, plan.has_changes());
+    if args.format.is_document() {
+        args.format.print(&plan.to_json(&forecast))?;
         return Ok(changed);
     }
-    print(&changes, &forecast);
-    println!("\nIndex {index}");
+    print(&plan.changes, &forecast);
+    println!("\nIndex {}", plan.index);
     if changed {
-        let command = apply_command(args, &index)?;
+        let command = apply_command(args, &plan.index)?;
         println!("To apply exactly this plan: {command}");
     }
     Ok(changed)

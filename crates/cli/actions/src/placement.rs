@@ -1,4 +1,4 @@
-//! Runs the scheduler on a cluster that is read through its API. So client commands can predict where pods are scheduled, with
+//! Runs the scheduler on a cluster that is read through its API. So clients can predict where pods are scheduled, with
 //! the rights of the user and against any Kubernetes API server.
 
 use std::sync::Arc;
@@ -40,8 +40,8 @@ impl Object for ListedObject<'_> {
 }
 
 /// A scheduler that knows all objects that the user may list. Nodes and pods are required; other inaccessible resources only
-/// cause a note on standard error.
-pub async fn scheduler(objects: &ObjectClient) -> Result<Scheduler> {
+/// cause a note.
+pub async fn scheduler(objects: &ObjectClient, notes: &mut Vec<String>) -> Result<Scheduler> {
     let mut scheduler = Scheduler::default();
     for resource in WATCHED_RESOURCES {
         let listed = list(objects, resource, |object| {
@@ -53,7 +53,7 @@ pub async fn scheduler(objects: &ObjectClient) -> Result<Scheduler> {
                     "failed to list {resource}, which are needed to predict scheduling"
                 )));
             }
-            Err(error) => eprintln!("note: ignoring {resource}: {error:#}"),
+            Err(error) => notes.push(format!("ignoring {resource}: {error:#}")),
             Ok(()) => {}
         }
     }

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use anyhow::{Context, Result};
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_base::status::Reason;
+use kontiki_client::error::with_reason;
 use kontiki_client::history::ObjectRef;
 use kontiki_client::json::{items, text};
 use kontiki_client::objects::ObjectClient;
@@ -26,7 +28,8 @@ pub async fn describe(
 ) -> Result<(Vec<String>, Option<Value>)> {
     let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
     let found = objects.get(&object_ref.path()).await?;
-    let found = found.with_context(|| format!("there is no {kind}/{name}"))?;
+    let found =
+        found.ok_or_else(|| with_reason(Reason::NotFound, format!("there is no {kind}/{name}")))?;
     let selector = selector(&found["spec"]["selector"]);
     let selector = selector.with_context(|| {
         format!("{kind} have no pods; specify a pod, or an object that selects pods, such as a deployment")

@@ -5,20 +5,21 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
 use k8s_openapi::api::core::v1::ResourceQuota;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::label_selector;
 use kontiki_base::resources::{PODS, REPLICA_SETS, RESOURCE_QUOTAS, ResourceId};
+use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_policy::quota::{Change as QuotaChange, OwnedSubject, charge};
 use kontiki_scheduler::{Decision, NodeReport, Scheduler};
 use serde_json::{Value, json};
 
 use super::changes::Change;
-use super::placement;
 use super::pods::Batch;
+use crate::placement;
 
 /// Scheduling decisions per call of the scheduler.
 const BATCH: usize = 500;
@@ -71,15 +72,24 @@ pub struct Forecast {
 type Quotas = BTreeMap<String, Vec<ResourceQuota>>;
 
 impl Forecast {
-    pub async fn predict(objects: &ObjectClient, changes: &[Change]) -> Result<Self> {
+    /// Fails if the JSON of all new pods would be larger than `max_pod_bytes`. What the user may not read is added to `notes`.
+    pub async fn predict(
+        objects: &ObjectClient,
+        changes: &[Change],
+        mut max_pod_bytes: usize,
+        notes: &mut Vec<String>,
+    ) -> Result<Self> {
         let mut forecast = Self::default();
-        let mut quotas = quotas(objects).await;
+        if !changes.iter().any(Change::is_change) {
+            return Ok(forecast);
+        }
+        let mut quotas = quotas(objects, notes).await;
         let changes: Vec<&Change> = changes.iter().filter(|change| change.is_write()).collect();
         let batches = forecast.batches(objects, &changes, &mut quotas).await?;
         if batches.is_empty() {
             return Ok(forecast);
         }
-        let mut scheduler = placement::scheduler(objects).await?;
+        let mut scheduler = placement::scheduler(objects, notes).await?;
         for change in changes {
             observe(&mut scheduler, change);
         }
@@ -96,13 +106,17 @@ impl Forecast {
                 Some(_) => Vec::new(),
                 None => nodes_for(&mut scheduler, &batch.pod)?,
             };
+            let n_pods = batch.count.map_or(nodes.len(), |count| count as usize);
+            max_pod_bytes = max_pod_bytes
+                .checked_sub(n_pods.saturating_mul(batch.pod.to_string().len()))
+                .context("there are too many new pods to predict here; use `kontiki plan`")?;
             for pod in forecast.admitted(&mut quotas, batch, &nodes) {
                 let uid = pod["metadata"]["uid"].as_str().unwrap_or_default();
                 pods.insert(uid.to_owned(), idx);
                 placement::observe(&mut scheduler, PODS, &pod);
             }
         }
-        forecast.schedule(&mut scheduler, pods);
+        forecast.schedule(&mut scheduler, pods).await;
         forecast
             .placements
             .retain(|it| !(it.nodes.is_empty() && it.waiting.is_empty()));
@@ -175,7 +189,7 @@ impl Forecast {
     }
 
     /// Runs the scheduler until every pod is bound or unschedulable.
-    fn schedule(&mut self, scheduler: &mut Scheduler, mut pods: BTreeMap<String, usize>) {
+    async fn schedule(&mut self, scheduler: &mut Scheduler, mut pods: BTreeMap<String, usize>) {
         for now_ms in (1..=MAX_ROUNDS).map(|it| it * ROUND_MS) {
             let is_last = now_ms == MAX_ROUNDS * ROUND_MS;
             loop {
@@ -186,6 +200,8 @@ impl Forecast {
                 for decision in decisions {
                     self.record_decision(scheduler, decision, &mut pods, is_last, now_ms);
                 }
+                // Lets the caller's timeout end a long simulation.
+                tokio::task::yield_now().await;
             }
             if pods.is_empty() {
                 return;
@@ -235,17 +251,17 @@ impl Forecast {
 }
 
 /// The quotas of the cluster; empty if the user may not list them.
-async fn quotas(objects: &ObjectClient) -> Quotas {
+async fn quotas(objects: &ObjectClient, notes: &mut Vec<String>) -> Quotas {
     let mut quotas = Quotas::new();
     let visit = |quota: &Value| match serde_json::from_value::<ResourceQuota>(quota.clone()) {
         Ok(quota) => {
             let namespace = quota.metadata.namespace.clone().unwrap_or_default();
             quotas.entry(namespace).or_default().push(quota);
         }
-        Err(error) => eprintln!("note: ignoring an invalid quota: {error}"),
+        Err(error) => notes.push(format!("ignoring an invalid quota: {error}")),
     };
     if let Err(error) = placement::list(objects, RESOURCE_QUOTAS, visit).await {
-        eprintln!("note: ignoring quotas: {error:#}");
+        notes.push(format!("ignoring quotas: {error:#}"));
     }
     quotas
 }
@@ -313,15 +329,15 @@ async fn remove_replaced_pods(
     selector: &Value,
 ) -> Result<()> {
     let selector: LabelSelector = serde_json::from_value(selector.clone())?;
-    let namespace = &pod["metadata"]["namespace"];
-    placement::list(objects, PODS, |other| {
-        let labels = serde_json::from_value(other["metadata"]["labels"].clone()).ok();
-        if other["metadata"]["namespace"] == *namespace
-            && label_selector::matches(&selector, labels.as_ref())
-        {
-            let uid = other["metadata"]["uid"].as_str().unwrap_or_default();
-            scheduler.pod_removed(uid, 0);
-        }
-    })
-    .await
+    let namespace = text(&pod["metadata"]["namespace"]);
+    let path = objects.resource_named(PODS)?.path(namespace, "");
+    objects
+        .list(&path, |other| {
+            let labels = serde_json::from_value(other["metadata"]["labels"].clone()).ok();
+            if label_selector::matches(&selector, labels.as_ref()) {
+                let uid = other["metadata"]["uid"].as_str().unwrap_or_default();
+                scheduler.pod_removed(uid, 0);
+            }
+        })
+        .await
 }

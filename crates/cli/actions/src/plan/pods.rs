@@ -1,9 +1,10 @@
 //! The pods that the controller of a changed object would create.
 
 use anyhow::Result;
-use k8s_openapi::api::core::v1::PodSpec;
+use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 use kontiki_client::objects::ObjectClient;
 use kontiki_controllers::tolerate;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
@@ -70,6 +71,10 @@ impl Batch {
             return Ok(Some(batch));
         }
         let mut pod = new["spec"]["template"].clone();
+        // The server has not validated an object whose namespace does not exist yet.
+        if !change.is_checked && PodTemplateSpec::deserialize(&pod).is_err() {
+            return Ok(None);
+        }
         pod["apiVersion"] = json!("v1");
         pod["kind"] = json!("Pod");
         pod["metadata"]["name"] = new["metadata"]["name"].clone();

@@ -37,7 +37,7 @@ pub struct Change {
 }
 
 impl Change {
-    pub async fn plan(
+    pub(super) async fn plan(
         objects: &ObjectClient,
         manifest: &Value,
         old: Option<Value>,
@@ -50,13 +50,14 @@ impl Change {
             // Another manifest of the plan may define the kind.
             return Ok(Self::new(title, ResourceId::new(""), None, new, false));
         };
+        // This also ensures that `metadata` is an object.
+        let path = objects.path_of(manifest, namespace)?;
         if resource.is_namespaced {
             let own = manifest["metadata"]["namespace"].as_str();
             let namespace = own.unwrap_or(namespace).to_owned();
             title = format!("{kind} {namespace}/{name}");
             new["metadata"]["namespace"] = json!(namespace);
         }
-        let path = objects.path_of(manifest, namespace)?;
         let response = objects.apply_at(&path, manifest, "&dryRun=All").await?;
         let group = resource
             .api_version
@@ -136,10 +137,7 @@ impl Change {
             Action::Unchanged => ("none", None),
             Action::Rejected(reason) => ("refused", Some(reason)),
         };
-        let differences = self
-            .differences
-            .iter()
-            .map(|it| json!({"path": it.path, "old": it.old, "new": it.new}));
+        let differences = self.differences.iter().map(Difference::to_json);
         json!({
             "object": self.title, "action": action, "reason": reason, "checked": self.is_checked,
             "differences": differences.collect::<Vec<_>>(),
