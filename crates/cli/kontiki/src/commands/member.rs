@@ -4,6 +4,7 @@ mod recover;
 
 use anyhow::Result;
 use clap::Subcommand;
+use kontiki_actions::health::{self, Quorum};
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_grpc::free_space::{self, FreeBytes};
@@ -123,17 +124,9 @@ pub async fn run(args: Args) -> Result<()> {
 
 pub fn members_json(members: &[Member], free: &FreeBytes) -> Value {
     let member = |member: &Member| {
-        json!({
-            "id": member.id,
-            "name": member.name,
-            "peerEndpoint": member.peer_endpoint,
-            "apiEndpoint": member.api_endpoint,
-            "voter": member.voter,
-            "leader": member.leader,
-            "matchedIndex": member.matched_index,
-            "away": member.away,
-            "freeBytes": free.get(&member.id),
-        })
+        let mut json = health::member_json(member);
+        json["freeBytes"] = json!(free.get(&member.id));
+        json
     };
     members.iter().map(member).collect()
 }
@@ -175,12 +168,10 @@ fn size(bytes: &u64) -> String {
 
 /// The number of voters, and how many more of them may fail.
 pub fn quorum(members: &[Member]) -> String {
-    let voters = members.iter().filter(|member| member.voter);
-    let n_voters = voters.clone().count();
-    let n_up = voters.filter(|member| !member.away).count();
-    let quorum = n_voters / 2 + 1;
-    let margin = match n_up.checked_sub(quorum) {
-        None => format!("no quorum: writes need {quorum} voters"),
+    let quorum = Quorum::of(members);
+    let Quorum { n_voters, n_up } = quorum;
+    let margin = match quorum.n_may_fail() {
+        None => format!("no quorum: writes need {} voters", quorum.n_needed()),
         Some(0) => "none may fail".to_owned(),
         Some(spare) => format!("{spare} may fail"),
     };
