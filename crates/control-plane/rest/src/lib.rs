@@ -10,6 +10,7 @@ mod discovery;
 mod encoding;
 mod handlers;
 pub mod health;
+pub mod pages;
 pub mod relay;
 mod reverse_proxy;
 mod routing;

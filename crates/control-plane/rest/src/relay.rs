@@ -38,6 +38,7 @@ use crate::encoding::respond::{self, Response};
 use crate::encoding::{accept, codec};
 use crate::handlers::layers;
 use crate::health::{self, Check};
+use crate::pages;
 use crate::routing::route::{ParsedRequest, Route};
 
 /// State shared by all requests.
@@ -79,9 +80,14 @@ pub fn router(replicas: Arc<dyn Replicas>) -> Router {
 async fn handle(State(relay): State<Arc<Relay>>, request: Request) -> Response {
     METRICS.api_requests_total.inc();
     let error_format = accept::negotiate_error_format(request.headers());
-    let response = serve(&relay, request)
+    let is_browser = pages::is_direct_from_browser(request.headers());
+    let mut response = serve(&relay, request)
         .await
         .unwrap_or_else(|status| respond::status(&status));
+    // The gateway may serve the dashboard in front of replicas that are too old to do this.
+    if is_browser {
+        pages::isolate(response.headers_mut());
+    }
     match response.status().as_u16() {
         429 => METRICS.api_throttled_total.inc(),
         500.. => METRICS.api_errors_total.inc(),

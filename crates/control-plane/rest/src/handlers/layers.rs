@@ -28,6 +28,7 @@ use crate::encoding::accept;
 use crate::encoding::body::DrainingBody;
 use crate::encoding::respond::{self, Response};
 use crate::handlers::{audit, dispatch};
+use crate::pages;
 use crate::routing::route::ParsedRequest;
 use crate::state::AppState;
 use crate::streams::token;
@@ -46,6 +47,7 @@ pub async fn serve(State(state): State<Arc<AppState>>, request: Request) -> Resp
     let client_id = parts.headers.get(&AUDIT_ID).filter(|id| id.len() <= 64);
     let id = client_id.cloned().unwrap_or_else(|| state.new_audit_id());
     let error_format = accept::negotiate_error_format(&parts.headers);
+    let is_browser = pages::is_direct_from_browser(&parts.headers);
     let line = RequestLine::new(&parts.method, &parts.uri, &parts.headers);
     // Boxed, because the two enclosing futures would contain it six times: 16 KB for every request.
     let handler = Box::pin(run_chain(&state, &id, parts, body));
@@ -58,6 +60,9 @@ pub async fn serve(State(state): State<Arc<AppState>>, request: Request) -> Resp
         _ => {}
     }
     let headers = response.headers_mut();
+    if is_browser {
+        pages::isolate(headers);
+    }
     headers.insert(AUDIT_ID, id);
     headers
         .entry(CACHE_CONTROL)

@@ -132,3 +132,18 @@ async fn proxy_to_a_service_without_endpoints_returns_503() {
         rejected.assert_error(503, message);
     }
 }
+
+#[tokio::test]
+async fn responses_to_browsers_are_sandboxed_unless_a_proxy_is_between() {
+    let client = Client::new().await;
+    let path = format!("{PODS}/none/proxy/");
+    let browser = || as_admin("GET", &path).header("sec-fetch-dest", "document");
+    let direct = client.call(browser()).await;
+    let policy = direct.header("content-security-policy");
+    assert!(policy.starts_with("sandbox") && !policy.contains("allow-same-origin"));
+    let proxied = browser().header("x-forwarded-for", "127.0.0.1");
+    for request in [proxied, as_admin("GET", &path)] {
+        let response = client.call(request).await;
+        assert_eq!(response.header("content-security-policy"), "");
+    }
+}
