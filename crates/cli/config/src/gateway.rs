@@ -22,6 +22,9 @@ pub struct GatewayConfig {
     pub listen: SocketAddr,
     /// Additional host names and addresses for the gateway's certificate.
     pub hosts: Vec<String>,
+    /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can read the file.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub dashboard: bool,
     /// Join with a token, unless the gateway already has a certificate.
     pub join: Option<JoinConfig>,
     pub log: String,
@@ -35,6 +38,7 @@ impl Default for GatewayConfig {
             data_dir: PathBuf::from("/var/lib/kontiki/gateway"),
             listen: SocketAddr::from(([0, 0, 0, 0], 6443)),
             hosts: Vec::new(),
+            dashboard: true,
             join: None,
             log: "info".into(),
         }

@@ -80,6 +80,9 @@ pub struct ServerConfig {
     pub authentication_config: Option<PathBuf>,
     /// Allows `spec.externalIPs`, with which a Service can intercept traffic to any address.
     pub allow_service_external_ips: bool,
+    /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can read the file.
+    #[serde(skip_serializing_if = "Clone::clone")]
+    pub dashboard: bool,
     /// Resources whose objects are encrypted on this replica's disk, like `secrets`, `widgets.example.com`, `*.apps`, `*.*`;
     /// empty for none.
     pub encryption_resources: Vec<String>,
@@ -231,6 +234,7 @@ impl Default for ServerConfig {
             token_auth_file: None,
             authentication_config: None,
             allow_service_external_ips: false,
+            dashboard: true,
             encryption_resources: vec!["secrets".into()],
             encryption_keyring_file: None,
             audit_policy_file: None,
