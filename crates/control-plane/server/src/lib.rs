@@ -147,6 +147,7 @@ impl Replica {
             &dispatcher,
             &api,
             joins,
+            config.dashboard,
         );
         let routers = routers.track_connections(authorities.clients.connections());
 
@@ -240,15 +241,25 @@ fn all_routers(
     dispatcher: &Arc<Dispatcher>,
     api: &ApiServer,
     joins: authority::JoinService,
+    has_dashboard: bool,
 ) -> Routers {
     let joins = Arc::new(joins);
-    let gateways = kontiki_grpc::gateway_service(api.clone(), rest.clone(), joins.clone());
     let replica = consensus.clone();
     let backups = kontiki_grpc::backup_service(api.clone(), move || backup::status_of(&replica));
-    let grpc = kontiki_grpc::routes(api.clone(), consensus.clone(), contact.clone(), joins)
+    let grpc = kontiki_grpc::routes(
+        api.clone(),
+        consensus.clone(),
+        contact.clone(),
+        joins.clone(),
+    )
+    .add_service(backups);
+    let administration =
+        kontiki_grpc::require_authentication(grpc.clone().into_axum_router(), api.clone());
+    let rest = kontiki_dashboard::replica::mount(rest, administration, has_dashboard);
+    let gateways = kontiki_grpc::gateway_service(api.clone(), rest.clone(), joins);
+    let grpc = grpc
         .add_service(kontiki_grpc::replica_service(directory.list.clone()))
         .add_service(dispatcher.service(api.clone()))
-        .add_service(backups)
         .add_service(gateways);
     let grpc = kontiki_grpc::require_leader(grpc.into_axum_router(), contact.clone());
     let grpc = kontiki_grpc::require_authentication(grpc, api.clone());

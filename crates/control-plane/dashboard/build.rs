@@ -1,0 +1,57 @@
+//! Generates the table of the files in `assets/`, so that the binary embeds them all and nobody keeps a list.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::{env, fs, io};
+
+/// Browsers may not guess the type of an asset, so a file with another extension fails the build.
+const CONTENT_TYPES: &[(&str, &str)] = &[
+    ("css", "text/css; charset=utf-8"),
+    ("html", "text/html; charset=utf-8"),
+    ("ico", "image/x-icon"),
+    ("js", "text/javascript; charset=utf-8"),
+    ("json", "application/json"),
+    ("mjs", "text/javascript; charset=utf-8"),
+    ("png", "image/png"),
+    ("svg", "image/svg+xml"),
+    ("txt", "text/plain; charset=utf-8"),
+    ("woff2", "font/woff2"),
+];
+
+fn main() -> io::Result<()> {
+    println!("cargo::rerun-if-changed=assets");
+    let mut table = String::from("&[\n");
+    add_folder("", &mut table)?;
+    let out_dir = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
+    fs::write(out_dir.join("assets.rs"), table + "]\n")
+}
+
+/// `folder` is relative to `assets/`, and is empty or ends with a slash.
+fn add_folder(folder: &str, table: &mut String) -> io::Result<()> {
+    let entries = fs::read_dir(Path::new("assets").join(folder))?;
+    let mut entries = entries.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(fs::DirEntry::file_name);
+    for entry in entries {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        // Editors leave such files behind.
+        if name.starts_with('.') || name.ends_with('~') {
+            continue;
+        }
+        let path = format!("{folder}{name}");
+        if entry.path().is_dir() {
+            add_folder(&format!("{path}/"), table)?;
+            continue;
+        }
+        let extension = name.rsplit('.').next().unwrap_or_default();
+        let Some((_, content_type)) = CONTENT_TYPES.iter().find(|(it, _)| *it == extension) else {
+            let message = format!("assets/{path} has no content type; add one to build.rs");
+            return Err(io::Error::other(message));
+        };
+        let file = format!("concat!(env!(\"CARGO_MANIFEST_DIR\"), \"/assets/\", {path:?})");
+        let _ = writeln!(
+            table,
+            "({path:?}, {content_type:?}, include_bytes!({file})),"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,77 @@
+//! Serves the embedded files of the page. They hold nothing about the cluster, so they need no login.
+
+use std::collections::HashMap;
+use std::sync::LazyLock;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, ETAG, HeaderValue, IF_NONE_MATCH};
+use http::{Method, StatusCode};
+use kontiki_base::status::{Reason, Status};
+use kontiki_rest::pages;
+use sha2::{Digest as _, Sha256};
+
+use crate::{ROOT, respond};
+
+/// The path, content type and content of each file.
+const FILES: &[(&str, &str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/assets.rs"));
+
+/// No inline code, nothing from elsewhere, and no way to turn text into markup or script.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; font-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; \
+    require-trusted-types-for 'script'; trusted-types 'none'";
+
+struct Asset {
+    content_type: &'static str,
+    content: &'static [u8],
+    etag: String,
+}
+
+static ASSETS: LazyLock<HashMap<&str, Asset>> = LazyLock::new(|| {
+    let assets = FILES.iter().map(|&(path, content_type, content)| {
+        let etag = format!("\"{}\"", hex::encode(&Sha256::digest(content)[..16]));
+        (
+            path,
+            Asset {
+                content_type,
+                content,
+                etag,
+            },
+        )
+    });
+    assets.collect()
+});
+
+pub fn serve(request: &Request) -> Response {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) {
+        let message = "the files of the dashboard can only be read";
+        return respond::error(&Status::new(Reason::MethodNotAllowed, message));
+    }
+    let path = match request.uri().path().strip_prefix(ROOT) {
+        None => return Redirect::temporary(ROOT).into_response(),
+        Some("") => "index.html",
+        Some(path) => path,
+    };
+    let Some(asset) = ASSETS.get(path) else {
+        return respond::error(&Status::new(
+            Reason::NotFound,
+            "the dashboard has no such file",
+        ));
+    };
+    // The header is a list, and a proxy that compresses may have marked the tag as weak.
+    let cached = request.headers().get(IF_NONE_MATCH);
+    let cached = cached.and_then(|tags| tags.to_str().ok());
+    let (code, body) = if cached.is_some_and(|tags| tags.contains(&asset.etag)) {
+        (StatusCode::NOT_MODIFIED, Body::empty())
+    } else {
+        (StatusCode::OK, Body::from(asset.content))
+    };
+    let mut response = respond::harden(pages::with_body(code, asset.content_type, body));
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+    // After an upgrade, a reload must not mix old modules with new ones.
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
+    headers.insert(ETAG, asset.etag.parse().expect("the tag is ASCII"));
+    response
+}
