@@ -6,6 +6,7 @@ mod backups;
 mod bad_input;
 mod bench;
 mod chaos;
+mod dashboard_api;
 mod durability;
 mod encryption;
 mod failover;

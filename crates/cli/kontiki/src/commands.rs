@@ -9,6 +9,7 @@ pub mod bench;
 pub mod certificates;
 pub mod completion;
 pub mod compose;
+pub mod dashboard;
 pub mod debug;
 pub mod diff;
 pub mod down;
@@ -57,6 +58,8 @@ enum Command {
     Apply(apply::Args),
     /// Show replicas, nodes and pods of a cluster
     Status(status::Args),
+    /// Open the cluster's web page in a browser, logged in
+    Dashboard(dashboard::Args),
     /// Show the recent versions of an object
     History(history::Args),
     /// Show what has changed in an object since a revision
@@ -102,6 +105,7 @@ impl Cli {
             Command::Plan(args) => block_on(plan::run(args)),
             Command::Apply(args) => block_on(apply::run(args)),
             Command::Status(args) => block_on(status::run(args)),
+            Command::Dashboard(args) => block_on(dashboard::run(args)),
             Command::History(args) => block_on(history::run(args)),
             Command::Diff(args) => block_on(diff::run(args)),
             Command::Undo(args) => block_on(undo::run(args)),
