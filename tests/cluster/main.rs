@@ -7,6 +7,7 @@ mod bad_input;
 mod bench;
 mod chaos;
 mod doctor;
+mod dashboard_api;
 mod durability;
 mod encryption;
 mod failover;

@@ -9,6 +9,7 @@ pub mod bench;
 pub mod certificates;
 pub mod completion;
 pub mod compose;
+pub mod dashboard;
 pub mod debug;
 pub mod diff;
 pub mod doctor;
@@ -62,6 +63,8 @@ enum Command {
     ///
     /// Changes nothing. Exits with 1 if it finds an error, and with 0 if it finds only warnings or nothing.
     Doctor(doctor::Args),
+    /// Open the cluster's web page in a browser, logged in
+    Dashboard(dashboard::Args),
     /// Show the recent versions of an object
     History(history::Args),
     /// Show what has changed in an object since a revision
@@ -115,6 +118,7 @@ impl Cli {
             Command::Apply(args) => block_on(apply::run(args)),
             Command::Status(args) => block_on(status::run(args)),
             Command::Doctor(args) => block_on(doctor::run(args)),
+            Command::Dashboard(args) => block_on(dashboard::run(args)),
             Command::History(args) => block_on(history::run(args)),
             Command::Diff(args) => block_on(diff::run(args)),
             Command::Undo(args) => block_on(undo::run(args)),
