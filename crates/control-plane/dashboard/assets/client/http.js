@@ -1,0 +1,106 @@
+// Requests and WebSockets, which all go to the page's own origin and carry the viewer's token.
+
+/**
+ * An object of the Kubernetes API.
+ * @typedef {Record<string, any>} Json
+ */
+
+const TIMEOUT_MS = 60_000;
+const HANDSHAKE_MS = 20_000;
+const TOKEN_PROTOCOL = 'base64url.bearer.authorization.k8s.io.';
+
+export const credentials = { token: '', onRejected() {} };
+
+export class ApiError extends Error {
+  /**
+   * @param {number} code The HTTP status, or 0 if there was no answer.
+   * @param {string} message
+   */
+  constructor(code, message) {
+    super(message);
+    this.code = code;
+    /** Whether the same request may succeed later. */
+    this.isTransient = code === 0 || code === 429 || code > 500;
+  }
+
+  /** @param {unknown} error */
+  static from(error) {
+    return error instanceof ApiError ? error : new ApiError(0, 'The cluster did not answer.');
+  }
+}
+
+/**
+ * Sends a GET, or a POST if there is a body, and returns the JSON of the answer.
+ * @param {string} url
+ * @param {{body?: unknown, accept?: string, signal?: AbortSignal}} [options]
+ * @returns {Promise<any>}
+ * @throws {ApiError}
+ */
+export async function request(url, { body, accept = 'application/json', signal } = {}) {
+  const { token } = credentials;
+  const timeout = AbortSignal.timeout(TIMEOUT_MS);
+  try {
+    const headers = new Headers({ Accept: accept });
+    if (token) headers.set('Authorization', `Bearer ${token}`);
+    if (body) headers.set('Content-Type', 'application/json');
+    const response = await fetch(url, {
+      method: body ? 'POST' : 'GET',
+      headers,
+      body: body ? JSON.stringify(body) : null,
+      // Without credentials, the browser does not ask the user to pick a client certificate.
+      credentials: 'omit',
+      cache: 'no-store',
+      signal: signal ? AbortSignal.any([signal, timeout]) : timeout,
+    });
+    if (response.ok) return await response.json();
+    if (response.status === 401 && token === credentials.token) credentials.onRejected();
+    const status = await response.json().catch(() => null);
+    throw new ApiError(response.status, status?.message ?? `The server answered with status ${response.status}.`);
+  } catch (error) {
+    throw ApiError.from(error);
+  }
+}
+
+/**
+ * Passes on the messages of a WebSocket until it closes. Streams use WebSockets, because a browser keeps at most six HTTP/1.1
+ * connections to a host.
+ * @param {string} path
+ * @param {{signal: AbortSignal, idleMs: number, onOpen(): void, onMessage(data: any): void}} options
+ *   The socket is closed after `idleMs` of silence, as its server may hang.
+ * @returns {Promise<boolean>} Whether the server had accepted the socket.
+ */
+export function stream(path, { signal, idleMs, onOpen, onMessage }) {
+  if (signal.aborted) return Promise.resolve(false);
+  const protocols = ['binary.k8s.io'];
+  const encoded = btoa(credentials.token).replaceAll('+', '-').replaceAll('/', '_').replaceAll('=', '');
+  if (encoded) protocols.push(TOKEN_PROTOCOL + encoded);
+  const socket = new WebSocket(location.origin.replace(/^http/, 'ws') + path, protocols);
+  socket.binaryType = 'arraybuffer';
+
+  return new Promise((resolve) => {
+    let wasOpen = false;
+    const finish = () => {
+      clearTimeout(timer);
+      signal.removeEventListener('abort', finish);
+      socket.onopen = socket.onmessage = socket.onclose = null;
+      socket.close();
+      resolve(wasOpen);
+    };
+    let timer = setTimeout(finish, HANDSHAKE_MS);
+    const restartTimer = () => {
+      clearTimeout(timer);
+      timer = setTimeout(finish, idleMs);
+    };
+    signal.addEventListener('abort', finish);
+    socket.onclose = finish;
+    socket.onopen = () => {
+      wasOpen = true;
+      restartTimer();
+      onOpen();
+    };
+    socket.onmessage = ({ data }) => {
+      restartTimer();
+      onMessage(data);
+    };
+  });
+}

@@ -1,0 +1,79 @@
+// Logging in, with a link from `kontiki dashboard` or with a bearer token.
+
+import { closeAll } from '../lib/pool.js';
+import { redraw } from '../lib/redraw.js';
+import { backoff, sleep } from '../lib/time.js';
+import { ApiError, credentials, request } from './http.js';
+
+/** @typedef {{name: string, groups: string[], isAdmin: boolean}} User */
+
+const TOKEN_KEY = 'kontiki.token';
+
+export const session = {
+  /**
+   * How to log in at this address; empty until the server has answered.
+   * @type {'link' | 'token' | ''}
+   */
+  login: '',
+  version: '',
+  /** Where to look if the user may not list across namespaces. */
+  namespace: 'default',
+  /** @type {User | null} */
+  user: null,
+  error: '',
+};
+
+/** Counts the checks of the session, so that only the newest one takes effect. */
+let checks = 0;
+
+/** Redeems the code in the address, if there is one, and finds out who is logged in. */
+export async function startSession() {
+  const code = /^#login=(.*)$/.exec(location.hash)?.[1];
+  if (code) {
+    history.replaceState(null, '', '#/');
+    // A link that has been used is refused, but then this browser may hold its token already.
+    const answer = await request('api/login', { body: { code } }).catch(() => null);
+    // This token only works at this port and until the command ends, so new tabs may share it.
+    if (answer) localStorage.setItem(TOKEN_KEY, answer.token);
+  }
+  credentials.token = sessionStorage.getItem(TOKEN_KEY) ?? localStorage.getItem(TOKEN_KEY) ?? '';
+  await check();
+}
+
+/** @param {string} token */
+export async function logIn(token) {
+  if (!/^[!-~]+$/.test(token)) {
+    session.error = 'This is not a token: a token is one word without spaces or accents.';
+    return;
+  }
+  credentials.token = token;
+  await check();
+  if (session.user) sessionStorage.setItem(TOKEN_KEY, token);
+  else session.error = 'The cluster did not accept this token. It may have expired.';
+}
+
+export function logOut() {
+  sessionStorage.removeItem(TOKEN_KEY);
+  localStorage.removeItem(TOKEN_KEY);
+  location.reload();
+}
+
+async function check() {
+  const id = ++checks;
+  credentials.onRejected = () => {};
+  for (let failures = 1; id === checks; failures++) {
+    try {
+      const answer = await request('api/session');
+      if (id !== checks) return;
+      if (answer.user?.name !== session.user?.name) closeAll();
+      Object.assign(session, answer, { error: '' });
+      credentials.onRejected = check;
+      redraw();
+      return;
+    } catch (error) {
+      session.error = ApiError.from(error).message;
+      redraw();
+      await sleep(backoff(failures));
+    }
+  }
+}

@@ -1,0 +1,137 @@
+// Deployments, StatefulSets, DaemonSets, Jobs and CronJobs in one shape, with the state of their rollouts.
+
+import { reason } from '../lib/format.js';
+import { parseTime } from '../lib/time.js';
+import { condition, controllerOf, readMetadata } from './objects.js';
+
+/** @import {Json} from '../client/http.js' */
+/** @import {State} from './pods.js' */
+/**
+ * `updated` counts the pods that have the newest template.
+ * @typedef {State & {desired: number, ready: number, updated: number}} Progress
+ */
+/** @typedef {ReturnType<typeof readWorkload>} Workload */
+
+export const WORKLOADS = [
+  workload('apps', 'Deployment', deploymentProgress),
+  workload('apps', 'StatefulSet', statefulSetProgress),
+  workload('apps', 'DaemonSet', daemonSetProgress),
+  workload('batch', 'Job', jobProgress),
+  workload('batch', 'CronJob', cronJobProgress),
+];
+
+/**
+ * @param {string} group
+ * @param {string} kind
+ * @param {(object: Json) => Progress} progressOf
+ */
+function workload(group, kind, progressOf) {
+  const plural = `${kind.toLowerCase()}s`;
+  const read = (/** @type {Json} */ object) => readWorkload(object, { group, kind, plural }, progressOf(object));
+  return { group, version: 'v1', kind, plural, read };
+}
+
+/**
+ * @param {Json} object
+ * @param {{group: string, kind: string, plural: string}} resource
+ * @param {Progress} progress
+ */
+function readWorkload(object, resource, progress) {
+  const { metadata, spec } = object;
+  /** @type {Json[]} */
+  const containers = (spec.jobTemplate?.spec ?? spec).template.spec.containers;
+  const owner = controllerOf(object);
+  return {
+    ...readMetadata(object),
+    ...resource,
+    ...progress,
+    /** `PLURAL/NAME`, by which pods name their owner. */
+    id: `${resource.plural}/${metadata.name}`,
+    cronJob: owner?.kind === 'CronJob' ? `cronjobs/${owner.name}` : '',
+    /** The Compose project or larger application that this belongs to. */
+    partOf: String(metadata.labels?.['app.kubernetes.io/part-of'] ?? ''),
+    images: containers.map(({ image }) => String(image)),
+    schedule: String(spec.schedule ?? ''),
+  };
+}
+
+/**
+ * @param {Json} object
+ * @param {{desired?: number, ready?: number, updated?: number}} counts
+ * @param {boolean} isRolling
+ * @returns {Progress}
+ */
+function rollout({ metadata, status = {} }, { desired = 0, ready = 0, updated = 0 }, isRolling) {
+  const counts = { desired, ready, updated };
+  if (isRolling || (status.observedGeneration ?? 0) < metadata.generation)
+    return { ...counts, status: 'Rolling out', tone: 'busy' };
+  if (desired === 0) return { ...counts, status: 'Scaled to zero', tone: 'idle' };
+  if (ready < desired) return { ...counts, status: 'Waiting for pods', tone: 'busy' };
+  return { ...counts, status: 'Healthy', tone: 'ok' };
+}
+
+/** @param {Json} failed A condition. */
+function problemOf(failed) {
+  return { text: reason(failed.reason, failed.message), time: parseTime(failed.lastTransitionTime) };
+}
+
+/**
+ * @param {Json} deployment
+ * @returns {Progress}
+ */
+function deploymentProgress(deployment) {
+  const { spec, status = {} } = deployment;
+  const { replicas = 0, readyReplicas: ready, updatedReplicas: updated = 0 } = status;
+  const progress = rollout(deployment, { desired: spec.replicas, ready, updated }, updated < replicas);
+  const [refused, progressing] = [condition(deployment, 'ReplicaFailure'), condition(deployment, 'Progressing')];
+  if (refused?.status === 'True') return { ...progress, status: 'Failing', tone: 'bad', problem: problemOf(refused) };
+  if (spec.paused) return { ...progress, status: 'Paused', tone: 'idle' };
+  if (progressing?.status === 'False')
+    return { ...progress, status: 'Stalled', tone: 'bad', problem: problemOf(progressing) };
+  return progress;
+}
+
+/** @param {Json} set */
+function statefulSetProgress(set) {
+  const { spec, status = {} } = set;
+  const { replicas = 0, readyReplicas: ready, updatedReplicas: updated = 0 } = status;
+  // Pods below the partition, and all pods under `OnDelete`, keep their old template on purpose.
+  const due =
+    spec.updateStrategy?.type === 'OnDelete' ? 0 : replicas - (spec.updateStrategy?.rollingUpdate?.partition ?? 0);
+  return rollout(set, { desired: spec.replicas, ready, updated }, updated < due);
+}
+
+/** @param {Json} set */
+function daemonSetProgress(set) {
+  const {
+    desiredNumberScheduled: desired = 0,
+    numberReady: ready,
+    updatedNumberScheduled: updated = 0,
+  } = set.status ?? {};
+  return rollout(set, { desired, ready, updated }, set.spec.updateStrategy?.type !== 'OnDelete' && updated < desired);
+}
+
+/**
+ * @param {Json} job
+ * @returns {Progress}
+ */
+function jobProgress(job) {
+  const desired = job.spec.completions ?? 1;
+  const counts = { desired, ready: job.status?.succeeded ?? 0, updated: desired };
+  const failed = condition(job, 'Failed');
+  if (failed?.status === 'True') return { ...counts, status: 'Failed', tone: 'bad', problem: problemOf(failed) };
+  if (condition(job, 'Complete')?.status === 'True') return { ...counts, status: 'Completed', tone: 'idle' };
+  return job.spec.suspend
+    ? { ...counts, status: 'Suspended', tone: 'idle' }
+    : { ...counts, status: 'Running', tone: 'ok' };
+}
+
+/**
+ * @param {Json} cronJob
+ * @returns {Progress}
+ */
+function cronJobProgress({ spec, status }) {
+  const counts = { desired: 0, ready: 0, updated: 0 };
+  if (spec.suspend) return { ...counts, status: 'Suspended', tone: 'idle' };
+  return { ...counts, status: status?.active?.length ? 'Running' : 'Scheduled', tone: 'ok' };
+}

@@ -1,0 +1,55 @@
+// One application: its rollout, why it does not run, its pods and its events.
+
+import { h } from '../lib/dom.js';
+import { number } from '../lib/format.js';
+import { applications } from '../model/applications.js';
+import { eventsOf } from '../model/events.js';
+import { kindId } from '../model/kinds.js';
+import { isUnwell } from '../model/pods.js';
+import { historyButton, logsButton } from '../ui/links.js';
+import { eventCard, podTable } from '../ui/lists.js';
+import { age, badge, card, facts, missing, note } from '../ui/parts.js';
+import { rolloutBar } from '../ui/rollout.js';
+import { explanationCard } from './explanation.js';
+
+/**
+ * @param {string} namespace
+ * @param {string} plural
+ * @param {string} name
+ * @returns {import('../ui/shell.js').Page}
+ */
+export function applicationPage(namespace, plural, name) {
+  const all = applications(namespace);
+  const app = all.items.find(({ id }) => id === `${plural}/${name}`);
+  if (!app) return { title: name, body: missing(all, 'application') };
+
+  const { problem } = app;
+  const stuck = problem && app.pods.find((pod) => isUnwell(pod) && !pod.isFinished);
+  const pods = [...app.pods].sort((a, b) => Number(isUnwell(b)) - Number(isUnwell(a)));
+  return {
+    title: name,
+    badge: badge(app),
+    subtitle: `${app.kind} in ${namespace}`,
+    actions: [logsButton(namespace, app.id), historyButton(app, app)],
+    body: [
+      problem && !stuck && note(app.tone, problem.text),
+      h(
+        'div.card.padded',
+        facts([
+          [app.schedule ? 'Schedule' : 'Rollout', rolloutBar(app)],
+          ['Images', app.images.map((image) => h('p', image))],
+          ['Part of', app.partOf],
+          ['Created', age(app.created, ' ago')],
+        ]),
+      ),
+      stuck &&
+        explanationCard(
+          { kind: app.schedule ? 'pods' : kindId(app), namespace, name: app.schedule ? stuck.name : name },
+          app,
+        ),
+      pods.length > 0 &&
+        card('Pods', h('span.muted', number(pods.length)), podTable(pods, { namespace: false, node: true })),
+      eventCard(eventsOf(app.kind, app)),
+    ],
+  };
+}

@@ -1,0 +1,53 @@
+// One node: its usage, its pods and its events.
+
+import { live } from '../client/live.js';
+import { h } from '../lib/dom.js';
+import { number } from '../lib/format.js';
+import { eventsOf } from '../model/events.js';
+import { NODES, nodeUsage } from '../model/nodes.js';
+import { PODS } from '../model/pods.js';
+import { maySeeAll, scope } from '../model/scope.js';
+import { historyButton } from '../ui/links.js';
+import { eventCard, podTable } from '../ui/lists.js';
+import { age, badge, card, empty, facts, missing, note, unavailable } from '../ui/parts.js';
+import { usageMeters } from '../ui/usage.js';
+
+/**
+ * @param {string} name
+ * @returns {import('../ui/shell.js').Page}
+ */
+export function nodePage(name) {
+  const all = live(NODES, '');
+  const node = all.items.find((it) => it.name === name);
+  if (!node) return { title: name, body: missing(all, 'node') };
+
+  const visible = live(PODS, maySeeAll() ? '' : scope());
+  const pods = visible.items.filter((pod) => pod.node === name);
+  const unfinished = maySeeAll() ? pods.filter((pod) => !pod.isFinished) : undefined;
+  const list =
+    pods.length > 0 ? podTable(pods, { namespace: true, node: false }) : empty('pods', 'No pods on this node');
+  const details = facts([
+    ['Address', node.address],
+    ['System', node.system],
+    ['Version', node.version],
+    ['Container runtime', node.runtime],
+  ]);
+  return {
+    title: name,
+    badge: badge(node),
+    subtitle: ['Node, joined ', age(node.created, ' ago')],
+    actions: historyButton(NODES, node),
+    body: [
+      node.problem && note(node.tone, node.problem),
+      node.taints.length > 0 && note('idle', `Taints: ${node.taints.join(', ')}`),
+      h(
+        'div.columns',
+        card('Usage', null, h('div.padded', usageMeters([node], unfinished, nodeUsage()))),
+        card('Details', null, h('div.padded', details)),
+      ),
+      visible.state !== 'forbidden' &&
+        card('Pods', h('span.muted', number(pods.length)), unavailable(visible, 'pods') || list),
+      eventCard(eventsOf('Node', node)),
+    ],
+  };
+}

@@ -1,0 +1,96 @@
+// One pod: why it does not run, its containers with their usage, and its events.
+
+import { fieldIs, live, pathOf } from '../client/live.js';
+import { poll } from '../client/poll.js';
+import { may } from '../client/rights.js';
+import { h } from '../lib/dom.js';
+import { bytes, cores } from '../lib/format.js';
+import { queryString } from '../lib/router.js';
+import { eventsOf } from '../model/events.js';
+import { readAmounts } from '../model/objects.js';
+import { isUnwell, PODS } from '../model/pods.js';
+import { WORKLOADS } from '../model/workloads.js';
+import { historyButton, logsButton, nodeLink, objectLink } from '../ui/links.js';
+import { eventCard } from '../ui/lists.js';
+import { age, badge, card, facts, missing } from '../ui/parts.js';
+import { table } from '../ui/table.js';
+import { explanationCard } from './explanation.js';
+
+/** @import {Json} from '../client/http.js' */
+/** @import {Child} from '../lib/dom.js' */
+/** @import {Amounts} from '../model/objects.js' */
+/** @import {Container, Pod} from '../model/pods.js' */
+
+const POD_METRICS = { group: 'metrics.k8s.io', version: 'v1beta1', plural: 'pods' };
+
+/**
+ * @param {string} namespace
+ * @param {string} name
+ * @returns {import('../ui/shell.js').Page}
+ */
+export function podPage(namespace, name) {
+  const all = live(PODS, namespace);
+  const pod = all.items.find((it) => it.name === name);
+  if (!pod) return { title: name, body: missing(all, 'pod') };
+
+  const [plural, ownerName] = pod.owner.split('/');
+  const ownerKind = WORKLOADS.find((workload) => workload.plural === plural)?.kind;
+  return {
+    title: name,
+    badge: badge(pod),
+    subtitle: `Pod in ${namespace}`,
+    actions: [logsButton(namespace, `pods/${name}`), historyButton(PODS, pod)],
+    body: [
+      h(
+        'div.card.padded',
+        facts([
+          ['Application', ownerKind && objectLink({ kind: ownerKind, namespace, name: ownerName })],
+          ['Node', nodeLink(pod.node) || 'None yet'],
+          ['Address', pod.address],
+          ['Created', age(pod.created, ' ago')],
+        ]),
+      ),
+      isUnwell(pod) && explanationCard({ kind: 'pods', namespace, name }, pod),
+      card('Containers', null, containerTable(pod)),
+      eventCard(eventsOf('Pod', pod)),
+    ],
+  };
+}
+
+/** @param {Pod} pod */
+function containerTable(pod) {
+  const usage = containerUsage(pod);
+  /** @type {(key: keyof Amounts, format: (value: number) => string) => (container: Container) => Child} */
+  const amount = (key, format) => (container) => {
+    const [used, requested] = [usage.get(container.name)?.[key], container.requests[key]];
+    return [used === undefined ? '–' : format(used), requested > 0 && h('p.sub', `${format(requested)} requested`)];
+  };
+  /** @type {import('../ui/table.js').Column<Container>[]} */
+  const columns = [
+    {
+      title: 'Name',
+      cell: (it) => [h('span.strong', it.name), it.isInit && h('span.tag', 'init'), h('p.sub', it.image)],
+    },
+    {
+      title: 'Status',
+      width: '14rem',
+      cell: (it) => (pod.node ? badge(it) : badge({ status: 'Waiting', tone: 'idle' })),
+    },
+    { title: 'Restarts', width: '6rem', class: 'number', cell: (it) => it.restarts },
+    { title: 'CPU', width: '10rem', class: 'number', cell: amount('cpu', cores) },
+    { title: 'Memory', width: '11rem', class: 'number', cell: amount('memory', bytes) },
+  ];
+  return table(columns, pod.containers, (container) => container.name);
+}
+
+/**
+ * @param {Pod} pod
+ * @returns {Map<string, Amounts>}
+ */
+function containerUsage({ namespace, name, containers }) {
+  if (!containers.some((it) => it.isRunning) || !may('list', POD_METRICS, namespace)) return new Map();
+  const url = pathOf(POD_METRICS, namespace) + queryString({ fieldSelector: fieldIs('metadata.name', name) });
+  /** @type {Json[]} */
+  const measured = poll(url, { everyMs: 5000, isOptional: true }).value?.items?.[0]?.containers ?? [];
+  return new Map(measured.map((it) => [it.name, readAmounts(it.usage)]));
+}
