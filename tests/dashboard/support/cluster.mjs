@@ -1,0 +1,112 @@
+// The cluster that the calling script has started, and `kontiki dashboard` in front of it.
+
+import { execFile, spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { createInterface } from 'node:readline';
+import { setTimeout as sleep } from 'node:timers/promises';
+import { promisify } from 'node:util';
+
+const { KONTIKI, KUBECTL } = process.env;
+
+/** How long any condition may take. It only matters when a test fails. */
+export const PATIENCE_MS = 90_000;
+export const IMAGE = 'kontiki-test-busybox:v1';
+
+async function run(program, args, input) {
+  const running = promisify(execFile)(program, args, { timeout: PATIENCE_MS });
+  running.child.stdin.end(input);
+  return (await running).stdout.trim();
+}
+
+export function kubectl(...args) {
+  return run(KUBECTL, args);
+}
+
+export function apply(...items) {
+  const list = JSON.stringify({ apiVersion: 'v1', kind: 'List', items });
+  return run(KUBECTL, ['apply', '--server-side', '--validate=false', '-f', '-'], list);
+}
+
+export async function createNamespace(name) {
+  // A pod is refused until its service account exists.
+  await apply(
+    { apiVersion: 'v1', kind: 'Namespace', metadata: { name } },
+    { apiVersion: 'v1', kind: 'ServiceAccount', metadata: { name: 'default', namespace: name } },
+  );
+}
+
+export async function status() {
+  return JSON.parse(await run(KONTIKI, ['status', '--json']));
+}
+
+/** Repeats a check until it neither throws nor returns false, and returns its result. */
+export async function eventually(check, patienceMs = PATIENCE_MS) {
+  const deadline = Date.now() + patienceMs;
+  for (;;) {
+    try {
+      const result = await check();
+      if (result === false) throw new Error(`never true: ${check}`);
+      return result;
+    } catch (error) {
+      if (Date.now() > deadline) throw error;
+    }
+    await sleep(100);
+  }
+}
+
+/** Runs a command of Kontiki until `stop` is called. */
+export function startKontiki(...args) {
+  const child = spawn(KONTIKI, args, { stdio: ['ignore', 'pipe', 'pipe'] });
+  const exited = once(child, 'close');
+  const lines = createInterface({ input: child.stdout })[Symbol.asyncIterator]();
+  let errors = '';
+  child.stderr.on('data', (text) => (errors = (errors + text).slice(-4096)));
+  return {
+    async nextLine() {
+      const { value, done } = await lines.next();
+      if (!done) return value;
+      await exited;
+      throw new Error(`kontiki ${args.join(' ')} has ended: ${errors}`);
+    },
+    async stop() {
+      child.kill('SIGKILL');
+      await exited;
+    },
+  };
+}
+
+/** The spec of a pod that runs a shell script. */
+export function podSpec(script, container = {}) {
+  const command = ['/bin/busybox', 'sh', '-c', script];
+  return { terminationGracePeriodSeconds: 0, containers: [{ name: 'main', image: IMAGE, command, ...container }] };
+}
+
+export function pod(namespace, name, spec) {
+  return { apiVersion: 'v1', kind: 'Pod', metadata: { namespace, name }, spec };
+}
+
+/** A pod that stays pending, and so costs the node nothing. */
+export function pendingPod(namespace, name) {
+  return pod(namespace, name, { ...podSpec('true'), schedulerName: 'none' });
+}
+
+export function deployment(namespace, name, replicas, spec) {
+  const labels = { app: name };
+  const template = { metadata: { labels }, spec };
+  const metadata = { namespace, name };
+  return {
+    apiVersion: 'apps/v1',
+    kind: 'Deployment',
+    metadata,
+    spec: { replicas, selector: { matchLabels: labels }, template },
+  };
+}
+
+export function configMap(namespace, name, data) {
+  return { apiVersion: 'v1', kind: 'ConfigMap', metadata: { namespace, name }, data };
+}
+
+export function event(namespace, name, fields) {
+  const involvedObject = { kind: 'Widget', namespace, name };
+  return { apiVersion: 'v1', kind: 'Event', metadata: { namespace, name }, involvedObject, type: 'Normal', ...fields };
+}

@@ -1,0 +1,87 @@
+// How the page reads quantities, pods, workloads and the cluster's health.
+
+import assert from 'node:assert/strict';
+import { test } from 'node:test';
+
+import { parseQuantity } from '../../../crates/control-plane/dashboard/assets/model/objects.js';
+import { PODS } from '../../../crates/control-plane/dashboard/assets/model/pods.js';
+import { WORKLOADS } from '../../../crates/control-plane/dashboard/assets/model/workloads.js';
+import { checks } from '../../../crates/control-plane/dashboard/assets/views/health.js';
+
+const containers = [{ name: 'web', image: 'web:1' }];
+
+test('quantities have decimal and binary suffixes, and exponents', () => {
+  const quantities = {
+    '250m': 0.25,
+    2: 2,
+    '1.5Gi': 1.5 * 2 ** 30,
+    '3k': 3000,
+    '1e3': 1000,
+    '1E': 1e18,
+    '': 0,
+    many: 0,
+  };
+  for (const [text, value] of Object.entries(quantities)) assert.equal(parseQuantity(text), value, text);
+});
+
+test('a pod has the status and error of its failing container', () => {
+  const state = (container, phase = 'Running') => {
+    const status = { phase, containerStatuses: [{ name: 'web', ...container }] };
+    const pod = PODS.read({ metadata: {}, spec: { nodeName: 'a', containers }, status });
+    return [pod.status, pod.problem?.text];
+  };
+  const terminated = { exitCode: 137, reason: 'OOMKilled' };
+  const error = 'web exited with code 137: OOMKilled';
+  assert.deepEqual(state({ state: { waiting: { reason: 'ContainerCreating' } } }, 'Pending'), ['Starting', undefined]);
+  assert.deepEqual(state({ state: { running: {} }, ready: false }), ['Not ready', undefined]);
+  assert.deepEqual(state({ state: { waiting: { reason: 'CrashLoopBackOff' } }, lastState: { terminated } }), [
+    'CrashLoopBackOff',
+    error,
+  ]);
+  assert.deepEqual(state({ state: { terminated } }, 'Failed'), ['OOMKilled', error]);
+  assert.deepEqual(state({ state: { terminated: { exitCode: 0 } } }, 'Succeeded'), ['Completed', undefined]);
+});
+
+test('a workload has the status of its rollout', () => {
+  const counts = { replicas: 3, readyReplicas: 3, updatedReplicas: 1 };
+  const partition = { updateStrategy: { rollingUpdate: { partition: 2 } } };
+  for (const [kind, spec, status, expected] of [
+    ['Deployment', { replicas: 3 }, counts, 'Rolling out'],
+    ['Deployment', { replicas: 3, paused: true }, counts, 'Paused'],
+    ['Deployment', { replicas: 3 }, { ...counts, conditions: [{ type: 'Progressing', status: 'False' }] }, 'Stalled'],
+    ['Deployment', { replicas: 0 }, {}, 'Scaled to zero'],
+    ['StatefulSet', { replicas: 3 }, counts, 'Rolling out'],
+    ['StatefulSet', { replicas: 3, ...partition }, counts, 'Healthy'],
+    ['DaemonSet', {}, { desiredNumberScheduled: 2, updatedNumberScheduled: 2, numberReady: 1 }, 'Waiting for pods'],
+    ['Job', {}, { conditions: [{ type: 'Failed', status: 'True' }] }, 'Failed'],
+  ]) {
+    const { read } = WORKLOADS.find((workload) => workload.kind === kind);
+    assert.equal(
+      read({ metadata: {}, spec: { ...spec, template: { spec: { containers } } }, status }).status,
+      expected,
+      kind,
+    );
+  }
+});
+
+test('health warns of a lost quorum, expiring certificates, and late or failed backups', () => {
+  const findings = (backup) => {
+    const quorum = { voters: 3, up: 1, needed: 2, mayFail: null };
+    const health = {
+      members: [],
+      quorum,
+      certificates: [{ name: 'server', daysLeft: 3 }],
+      backup: { intervalSeconds: 60, ...backup },
+    };
+    return checks(health).map(({ value, tone }) => `${tone}: ${value}`);
+  };
+  const last = (ageSeconds) => ({ ageSeconds, sizeBytes: 1 });
+  assert.deepEqual(findings({ last: last(300) }), [
+    'bad: No leader',
+    'bad: No quorum',
+    'warn: 3 days left',
+    'warn: 5 min ago',
+  ]);
+  assert.equal(findings({ last: last(30), lastError: { ageSeconds: 90 } })[3], 'ok: 30 s ago');
+  assert.equal(findings({ last: last(90), lastError: { ageSeconds: 30 } })[3], 'bad: 1 min ago');
+});
