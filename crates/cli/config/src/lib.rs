@@ -2,6 +2,7 @@
 //! flags of the same name take precedence. `docs/configuration.md` is the reference.
 
 mod backup;
+mod brief;
 mod gateway;
 mod scheduling;
 mod shared_address;
@@ -21,6 +22,7 @@ pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
 pub use self::backup::{BackupConfig, S3Config};
+pub use self::brief::without_defaults;
 
 /// The directory of a replica's Raft log and state, below its data directory.
 pub const STORE: &str = "store";
@@ -118,12 +120,12 @@ pub struct MemberConfig {
 }
 
 /// How to join a cluster.
-#[derive(Debug, Clone, Deserialize, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct JoinConfig {
     /// `host:port` of any replica's API.
     pub endpoint: String,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "String::is_empty")]
     pub token: String,
     /// A file that holds the join token.
     #[serde(default)]

@@ -14,7 +14,7 @@ use crate::preflight;
 pub struct Args {
     /// Config file; flags override its settings
     #[arg(long)]
-    config: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
     /// Name of the gateway [default: the host name]
     #[arg(long)]
     name: Option<String>,
@@ -40,13 +40,14 @@ pub struct Args {
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
-    let config = merge(args)?;
+    let config = daemon::load_config(args.config.as_deref())?;
+    let config = merge(args, config);
     preflight::gateway(&config).start("kontiki-gateway")?;
     gateway::run(config.complete()?).await
 }
 
-fn merge(args: Args) -> Result<GatewayConfig> {
-    let mut config: GatewayConfig = daemon::load_config(args.config.as_deref())?;
+/// Overrides a config with the flags.
+pub(super) fn merge(args: Args, mut config: GatewayConfig) -> GatewayConfig {
     macro_rules! set {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
@@ -58,5 +59,5 @@ fn merge(args: Args) -> Result<GatewayConfig> {
         config.hosts = args.hosts;
     }
     config.join = args.join.config().or(config.join);
-    Ok(config)
+    config
 }

@@ -14,7 +14,7 @@ use crate::preflight;
 pub struct Args {
     /// Config file; flags override its settings
     #[arg(long)]
-    config: Option<PathBuf>,
+    pub(super) config: Option<PathBuf>,
     /// Name of the replica [default: the host name]
     #[arg(long)]
     name: Option<String>,
@@ -62,7 +62,7 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
     let config_file = args.config.clone();
-    let config = merge(args)?;
+    let config = merge(args, daemon::load_config(config_file.as_deref())?);
     preflight::server(&config).start("kontiki-server")?;
     let config = config.complete()?;
     let data_dir = config.data_dir.clone();
@@ -101,8 +101,8 @@ fn with_salvage_advice(
     )
 }
 
-fn merge(args: Args) -> Result<ServerConfig> {
-    let mut config: ServerConfig = daemon::load_config(args.config.as_deref())?;
+/// Overrides a config with the flags.
+pub(super) fn merge(args: Args, mut config: ServerConfig) -> ServerConfig {
     macro_rules! set {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
@@ -115,5 +115,5 @@ fn merge(args: Args) -> Result<ServerConfig> {
     config.audit_policy_file = args.audit_policy_file.or(config.audit_policy_file);
     config.audit_log_file = args.audit_log_file.or(config.audit_log_file);
     config.join = args.join.config().or(config.join);
-    Ok(config)
+    config
 }

@@ -54,16 +54,19 @@ pub async fn run(args: Args) -> Result<()> {
                 ttl_s,
             };
             let token = grpc::call(cluster.create_token(request)).await?.token;
+            let service = if role == "node" { "agent" } else { role };
+            let endpoint = client_config.endpoint();
+            let join = format!("{service} --join {}", shlex::try_quote(endpoint)?);
+            // The token is never an argument of a process, because any user can read those. `echo` is built into shells.
+            let command = format!("echo {token} | sudo kontiki install {join} --token-file -");
             if json {
-                output::json(&json!({ "token": token, "role": role }));
+                output::json(&json!({ "token": token, "role": role, "command": command }));
                 return Ok(());
             }
-            let command = if role == "node" { "agent" } else { role };
-            let endpoint = client_config.endpoint();
-            println!("{token}\n\nOn the machine that joins:");
-            // The token goes into a file, because any user can read the arguments of a process.
+            println!("{token}\n\nOn the machine that joins:\n  {command}");
+            println!("\nOr, to run it in the foreground, without systemd:");
             println!("  (umask 077; echo {token} > join-token)");
-            println!("  kontiki {command} --join {endpoint} --token-file join-token");
+            println!("  kontiki {join} --token-file join-token");
             if endpoint.starts_with("127.") {
                 println!(
                     "\n{endpoint} is a loopback address: other machines cannot join a `kontiki up` cluster."

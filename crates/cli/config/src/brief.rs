@@ -1,0 +1,40 @@
+//! Writes a config with only the keys that differ from the defaults.
+
+use anyhow::Result;
+use serde::Serialize;
+use toml::Table;
+
+/// The TOML text of a config, without the keys that have their default values. Such a file follows the defaults of later
+/// versions, and an earlier version does not refuse it for keys that nobody has set.
+pub fn without_defaults<T: Serialize + Default>(config: &T) -> Result<String> {
+    let defaults = Table::try_from(T::default())?;
+    let mut table = Table::try_from(config)?;
+    table.retain(|key, value| defaults.get(key) != Some(value));
+    Ok(toml::to_string(&table)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{AgentConfig, JoinConfig};
+
+    #[test]
+    fn only_changed_keys_are_written_and_text_stays_text() {
+        assert_eq!(without_defaults(&AgentConfig::default()).unwrap(), "");
+        let config = AgentConfig {
+            node_name: "a\"\nhollow = 1".into(),
+            join: Some(JoinConfig {
+                endpoint: "b:1".into(),
+                token: String::new(),
+                token_file: Some("/c".into()),
+            }),
+            ..AgentConfig::default()
+        };
+        let text = without_defaults(&config).unwrap();
+        let table: Table = toml::from_str(&text).unwrap();
+        assert_eq!(table.len(), 2, "{text}");
+        assert_eq!(table["join"].as_table().unwrap().len(), 2, "{text}");
+        let read: AgentConfig = toml::from_str(&text).unwrap();
+        assert_eq!((read.node_name, read.join), (config.node_name, config.join));
+    }
+}

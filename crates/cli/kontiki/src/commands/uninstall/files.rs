@@ -1,0 +1,277 @@
+//! Deletes Kontiki's data, configs, units and program, and nothing else.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use kontiki_config::ServerConfig;
+
+use crate::commands::install::machine::{
+    CONFIG_DIR, Machine, Role, RoleConfig, STATE_DIR, remove_file,
+};
+use crate::commands::install::units::{LOCAL_PROGRAM, LOCAL_UNITS, PACKAGED_PROGRAM, TEMPLATE};
+
+/// What the services create in a data directory, up to the first dot of the name. Only these are deleted from a directory that an
+/// administrator has chosen, because it may be shared, like `/srv`. The keys and the identity come last: as long as they exist, a
+/// repeated `uninstall` knows what the directory is.
+const DATA_FILES: [&str; 22] = [
+    "checkpoints",
+    "cluster-id",
+    "cni",
+    "config-checked",
+    "device-plugins",
+    "devices",
+    "firewalld",
+    "had-store",
+    "had-vote",
+    "local-volumes",
+    "manifests",
+    "other-cluster",
+    "pods",
+    "pulled-images",
+    "seccomp",
+    "static-pods",
+    "store",
+    "upgrade",
+    "kubeconfig",
+    "replicas",
+    "identity",
+    "pki",
+];
+/// What may follow these names.
+const DATA_SUFFIXES: [&str; 5] = ["", ".json", ".toml", ".before-recovery", ".recovered"];
+/// The units of `cluster-configs/` that save snapshots.
+const SNAPSHOT_UNITS: [&str; 2] = ["kontiki-snapshot.timer", "kontiki-snapshot.service"];
+const SNAPSHOT_DIR: &str = "/var/backups/kontiki";
+/// systemd's record of when the timer last fired.
+const SNAPSHOT_STAMP: &str = "/var/lib/systemd/timers/stamp-kontiki-snapshot.timer";
+/// What `install.sh` installs beside the program.
+const COMPLETIONS: [&str; 3] = [
+    "/usr/local/share/bash-completion/completions/kontiki",
+    "/usr/local/share/fish/vendor_completions.d/kontiki.fish",
+    "/usr/local/share/zsh/site-functions/_kontiki",
+];
+/// The cgroup that systemd creates for the instances of the template.
+const SLICE: &str = "system-kontiki.slice";
+
+/// Deletes the data, the config, the token and the drop-ins of a service that has been stopped.
+pub fn remove_role<T: RoleConfig>(
+    machine: &Machine,
+    config: &T,
+    left: &mut Vec<String>,
+) -> Result<()> {
+    let dir = config.data_dir();
+    let is_default = dir == machine.path(T::default().data_dir());
+    remove_data(dir, is_default && !dir.is_symlink(), left)?;
+    let drop_ins = format!("{LOCAL_UNITS}/{}.d", T::ROLE.unit());
+    remove_all(&machine.path(drop_ins))?;
+    remove_file(&machine.token(T::ROLE))?;
+    remove_file(&machine.previous_config(T::ROLE))?;
+    remove_file(&machine.config(T::ROLE))
+}
+
+/// Deletes a data directory: everything in it if it `is_own`, and otherwise the files that services create.
+fn remove_data(dir: &Path, is_own: bool, left: &mut Vec<String>) -> Result<()> {
+    let Ok(real) = dir.canonicalize() else {
+        return Ok(());
+    };
+    let mut paths = Vec::new();
+    let mut entries = list(&real);
+    for name in DATA_FILES {
+        let is_match = |path: &mut PathBuf| {
+            let found = file_name(path);
+            let suffix = found.trim_end_matches(".new").strip_prefix(name);
+            suffix.is_some_and(|suffix| DATA_SUFFIXES.contains(&suffix))
+        };
+        paths.extend(entries.extract_if(.., is_match));
+    }
+    if is_own {
+        paths.splice(..0, entries);
+    }
+    let table = fs::read_to_string("/proc/self/mounts").context("cannot list the mounts")?;
+    check_no_mounts(&paths, &table)?;
+    paths.iter().try_for_each(|path| remove_all(path))?;
+    if dir.is_symlink() {
+        remove_file(dir)?;
+    }
+    if fs::remove_dir(&real).is_err() {
+        let real = real.display();
+        left.push(format!(
+            "{real} is kept, because it has other files or is a mount point"
+        ));
+    }
+    Ok(())
+}
+
+/// A volume that is still mounted holds data that belongs to others, such as an NFS share.
+fn check_no_mounts(paths: &[PathBuf], table: &str) -> Result<()> {
+    for line in table.lines() {
+        let point = line.split(' ').nth(1).unwrap_or_default();
+        let escapes = [
+            ("\\040", " "),
+            ("\\011", "\t"),
+            ("\\012", "\n"),
+            ("\\134", "\\"),
+        ];
+        let unescape = |text: String, (escape, plain)| text.replace(escape, plain);
+        let point = escapes.into_iter().fold(point.to_owned(), unescape);
+        if paths.iter().any(|path| Path::new(&point).starts_with(path)) {
+            bail!(
+                "{point} is still mounted, and its files would be deleted too; unmount it and try again"
+            );
+        }
+    }
+    Ok(())
+}
+
+pub async fn remove_snapshot_timer(machine: &Machine) -> Result<()> {
+    for unit in SNAPSHOT_UNITS {
+        machine.systemd().retire(unit).await?;
+        remove_file(&machine.path(LOCAL_UNITS).join(unit))?;
+        remove_all(&machine.path(LOCAL_UNITS).join(format!("{unit}.d")))?;
+    }
+    remove_file(&machine.path(SNAPSHOT_STAMP))
+}
+
+/// The files that all roles share, except for the program.
+fn shared(machine: &Machine) -> Vec<PathBuf> {
+    let units = Role::ALL
+        .map(Role::unit)
+        .into_iter()
+        .chain([TEMPLATE.to_owned()]);
+    let units = units.flat_map(|unit| [format!("{unit}.d"), unit]);
+    let units = units.map(|name| machine.path(LOCAL_UNITS).join(name));
+    units.chain([machine.path(CONFIG_DIR)]).collect()
+}
+
+pub fn has_shared(machine: &Machine) -> bool {
+    shared(machine).iter().any(|path| path.exists())
+}
+
+/// The program, if it is where `install` and `install.sh` put it.
+pub fn local_program(machine: &Machine) -> Option<PathBuf> {
+    Some(machine.path(LOCAL_PROGRAM)).filter(|path| path.exists())
+}
+
+/// Deletes what the services have shared. The files of a package are left to the package manager.
+pub async fn remove_shared(
+    machine: &Machine,
+    keep_program: bool,
+    left: &mut Vec<String>,
+) -> Result<()> {
+    machine.systemd().retire(SLICE).await?;
+    shared(machine)
+        .iter()
+        .try_for_each(|path| remove_all(path))?;
+    let state = machine.path(STATE_DIR);
+    if state.exists() && fs::remove_dir(&state).is_err() {
+        let state = state.display();
+        left.push(format!(
+            "{state} is kept, because it has other files or is a mount point"
+        ));
+    }
+    // An upgrade keeps the previous binary beside the program.
+    for program in [LOCAL_PROGRAM, PACKAGED_PROGRAM].map(|path| machine.path(path)) {
+        for path in list(program.parent().unwrap_or(&program)) {
+            let name = file_name(&path);
+            if name.starts_with(".kontiki.") || matches!(&*name, "kontiki.previous" | "kontiki.new")
+            {
+                remove_file(&path)?;
+            }
+        }
+    }
+    if !keep_program {
+        for path in COMPLETIONS.into_iter().chain([LOCAL_PROGRAM]) {
+            remove_file(&machine.path(path))?;
+        }
+        if machine.path(PACKAGED_PROGRAM).exists() {
+            left.push(
+                "remove the package: `sudo apt remove kontiki` or `sudo dnf remove kontiki`"
+                    .to_owned(),
+            );
+        }
+    }
+    Ok(())
+}
+
+/// Names the files outside of a replica's data directory that are never deleted, because they are meant to outlast it.
+pub fn list_kept(machine: &Machine, config: &ServerConfig, left: &mut Vec<String>) {
+    let backups = config.backup.as_ref().map(|it| PathBuf::from(&it.to));
+    for (what, path) in [
+        ("the backups", backups),
+        ("the snapshots", Some(machine.path(SNAPSHOT_DIR))),
+        ("the audit log", config.audit_log_file.clone()),
+        (
+            "the encryption keys",
+            config.encryption_keyring_file.clone(),
+        ),
+    ] {
+        if let Some(path) = path.filter(|path| path.is_absolute() && path.exists()) {
+            left.push(format!(
+                "delete {what} in {} when you no longer need that",
+                path.display()
+            ));
+        }
+    }
+}
+
+fn list(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path()).collect()
+}
+
+fn file_name(path: &Path) -> String {
+    let name = path.file_name().unwrap_or_default();
+    name.to_string_lossy().into_owned()
+}
+
+/// Removes a file or a directory, if it exists. Symbolic links are not followed.
+fn remove_all(path: &Path) -> Result<()> {
+    if path.is_symlink() || !path.is_dir() {
+        return remove_file(path);
+    }
+    fs::remove_dir_all(path).with_context(|| format!("cannot remove {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shared_data_directory_keeps_the_files_of_others() {
+        let parent = tempfile::tempdir().unwrap();
+        let dir = parent.path().join("srv");
+        for name in [
+            "store/log",
+            "store.before-recovery",
+            "pki",
+            "store.old",
+            "www",
+        ] {
+            fs::create_dir_all(dir.join(name)).unwrap();
+        }
+        fs::write(dir.join("identity.toml.new"), "").unwrap();
+        std::os::unix::fs::symlink(dir.join("www"), dir.join("manifests")).unwrap();
+        let mut left = Vec::new();
+        remove_data(&dir, false, &mut left).unwrap();
+        let mut names: Vec<String> = list(&dir).iter().map(|it| file_name(it)).collect();
+        names.sort();
+        assert_eq!(names, ["store.old", "www"]);
+        assert_eq!(left.len(), 1);
+        remove_data(&dir, true, &mut left).unwrap();
+        assert!(!dir.exists());
+    }
+
+    #[test]
+    fn nothing_is_deleted_through_a_mount() {
+        let paths = [PathBuf::from("/my data/pods")];
+        let table = "/dev/a /my\\040data ext4 rw 0 0\n/dev/b /my\\040data/pods2 ext4 rw 0 0\n";
+        check_no_mounts(&paths, table).unwrap();
+        let table = "nas:/x /my\\040data/pods/1/volumes/x nfs rw 0 0\n";
+        let error = check_no_mounts(&paths, table).unwrap_err().to_string();
+        assert!(
+            error.starts_with("/my data/pods/1/volumes/x is still"),
+            "{error}"
+        );
+    }
+}
