@@ -17,6 +17,7 @@ pub mod explain;
 pub mod gateway;
 pub mod history;
 pub mod image;
+pub mod install;
 pub mod member;
 pub mod plan;
 pub mod server;
@@ -24,6 +25,7 @@ pub mod snapshot;
 pub mod status;
 pub mod token;
 pub mod undo;
+pub mod uninstall;
 pub mod up;
 pub mod version;
 
@@ -41,6 +43,10 @@ enum Command {
     Up(up::Args),
     /// Stop the cluster on this machine
     Down(down::Args),
+    /// Make this machine a replica, a node or a gateway, as a service of systemd
+    Install(install::Args),
+    /// Take this machine out of its cluster, and remove Kontiki and its data
+    Uninstall(uninstall::Args),
     /// Run one replica of the control plane
     Server(server::Args),
     /// Run a stateless REST gateway in front of the replicas
@@ -95,6 +101,8 @@ impl Cli {
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
             Command::Down(args) => block_on(down::run(args)),
+            Command::Install(args) => block_on(install::run(args)),
+            Command::Uninstall(args) => block_on(uninstall::run(args)),
             Command::Server(args) => block_on(server::run(args)),
             Command::Gateway(args) => block_on(gateway::run(args)),
             Command::Agent(args) => block_on(agent::run(args)),
