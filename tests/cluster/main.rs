@@ -11,6 +11,7 @@ mod encryption;
 mod failover;
 mod full_disk;
 mod getting_started;
+mod install;
 mod kubeconfig;
 mod membership;
 mod oidc;

@@ -18,6 +18,7 @@ mod engine;
 mod host_address;
 mod idle;
 mod ingress;
+mod install;
 mod kubelet;
 mod outages;
 mod purge;

@@ -9,7 +9,7 @@ use crate::workload::{containers, get, manifest, wait_ready};
 const NODE_PORT: u16 = 31082;
 
 /// The host's network links, routes, firewall rules, namespaces, mounts and container log symlinks, as sorted lines.
-fn host_state() -> Vec<String> {
+pub fn host_state() -> Vec<String> {
     let run = |program: &str, args: &[&str]| {
         let output = Command::new(program).args(args).output().unwrap();
         String::from_utf8_lossy(&output.stdout).into_owned()

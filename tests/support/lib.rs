@@ -4,12 +4,14 @@
 
 mod cluster;
 mod gateway;
+mod host;
 mod kubectl;
 mod process;
 mod wait;
 
 pub use cluster::LocalCluster;
 pub use gateway::Gateway;
+pub use host::FakeHost;
 pub use kubectl::Kubectl;
 pub use process::{KillOnDrop, free_address, run_checked};
 pub use wait::{eventually, eventually_within, wait_for_readyz};

@@ -1,0 +1,42 @@
+//! `kontiki install server` makes a machine a replica and a node, and `kontiki uninstall` leaves it as it was.
+
+use std::fs;
+
+use kontiki_tests::{FakeHost, eventually};
+
+use crate::purge::host_state;
+use crate::workload::get;
+
+#[tokio::test]
+async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
+    let host = FakeHost::default();
+    let state = || (host_state(), host.files(), host.run("docker ps -aq"));
+    let before = state();
+    let flags = FakeHost::replica_flags("both");
+    let printed = host.run(&format!("sudo kontiki install server --sample {flags}"));
+    let url = printed
+        .lines()
+        .find_map(|it| it.trim().strip_prefix("curl http://"));
+    eventually("the sample responds", || get(url.unwrap())).await;
+    let tokens = host.run("kontiki token list --json");
+    assert_eq!(
+        tokens.trim(),
+        "[]",
+        "the node's token must not outlast its use"
+    );
+
+    let printed = host.run("sudo kontiki uninstall agent --yes");
+    assert!(
+        printed.contains("evicted (") && printed.contains("removed from the cluster"),
+        "{printed}"
+    );
+    assert_eq!(host.run("docker ps -aq"), before.2);
+    host.run("sudo kontiki install agent --node-name again");
+
+    host.run("sudo kontiki uninstall --yes --keep-program");
+    assert_eq!(state(), before);
+    let calls = fs::read_to_string(host.path("run/fake/calls")).unwrap();
+    let stops: Vec<&str> = calls.lines().filter(|it| it.starts_with("stop")).collect();
+    let (agent, server) = ("stop kontiki@agent.service", "stop kontiki@server.service");
+    assert_eq!(stops, [agent, agent, server]);
+}
