@@ -112,11 +112,30 @@ load_busybox() {
     rm -r "$root"
 }
 
-install_files() {
-    install target/release/kontiki /usr/local/bin/
-    install -m 644 cluster-configs/kontiki@.service /etc/systemd/system/
-    install -D -m 644 -t /etc/systemd/system/kontiki@agent.service.d cluster-configs/kontiki@agent.service.d/*
-    systemctl daemon-reload
+# What Kontiki could leave behind, as sorted lines. It leaves out what Docker, apt, systemd and the checks write by themselves, the
+# caches of commands, and the files of firewalld, which keeps backups of them.
+machine_state() {
+    local skipped=(/etc/firewalld /root/kontiki /root/.cache /root/.kube/cache /var/cache /var/tmp
+        /var/lib/{apt,containerd,docker,dpkg,systemd} /var/log/{apt,dpkg.log,journal}) path pruned=()
+    for path in "${skipped[@]}"; do
+        pruned+=(-path "$path" -prune -o)
+    done
+    {
+        find /etc /opt /root /usr /var -xdev "${pruned[@]}" -print
+        find /run /sys/fs/cgroup /var/lib/systemd \( -name '*kontiki*' -o -name '*kubepods*' \) -print -prune
+        ip -o link | cut -d ' ' -f 2 | sed 's/^/link /'
+        { ip route show table all && ip rule; } | sed -n 's/ *linkdown//; /fe80::/!s/^/route /p'
+        ip netns list
+        nft list tables
+        iptables-save | grep -e '^-A' || true
+        { firewall-cmd --list-all-zones && firewall-cmd --permanent --list-all-zones; } |
+            awk '/^[a-z]/ { zone = $1 } { print "firewalld", zone, $0 }'
+        findmnt --list --noheadings --output TARGET | grep -e kontiki -e kubelet -e docker || true
+        systemctl list-units --all --plain --no-legend '*kontiki*' 'kubepods*'
+        docker ps --all --format 'container {{.Names}}'
+        docker images --format 'image {{.Repository}}' | grep -v kontiki-sample
+        pgrep --list-full --exact kontiki || true
+    } | sort
 }
 
 # write_agent_config FILE NODE: cluster-configs/agent.toml, edited as its comments say, and a join token.
@@ -143,22 +162,34 @@ UNIT
 
 # The steps of "Install" and "Firewalls" in docs/operations.md.
 install_kontiki() {
-    install_files
-    install -D -m 600 cluster-configs/single.toml /etc/kontiki/server.toml
+    local began output
     firewall-cmd --quiet --add-port=6443/tcp
     firewall-cmd --quiet --add-port=6443/tcp --permanent
-    systemctl --quiet enable --now kontiki@server
-    load_busybox
+    docker image inspect "$IMAGE" >/dev/null 2>&1 || load_busybox
+    mkdir -p /root/.kube/cache
+    machine_state >state-before
+    expect "the guest has no compiler" '' sh -c 'command -v cc || command -v rustc'
+    began=$SECONDS
+    apt-get --quiet --quiet --yes install ./kontiki.deb >/dev/null
+    env -u KUBECONFIG kontiki install server --name node-1 --sample --timeout "$WAIT_SECONDS" | tee install.log
+    echo "the two commands took $((SECONDS - began)) s"
+    output=$(sed -n 's/^ *curl //p' install.log)
+    await "the sample answers" '*"version":"v1"*' curl --silent --max-time 20 "$output"
+    expect "the package's unit is used" /usr/lib/systemd/system/kontiki@.service \
+        systemctl show --value --property FragmentPath kontiki@server
+    expect "root's kubeconfig works" '*node-1*Ready*' env -u KUBECONFIG kubectl get nodes
+    # Its probes would keep the emulated processor busy.
+    kubectl delete deployment,service sample --wait=false >/dev/null
     start_kubectl_proxy
     await_replica
-    write_agent_config /etc/kontiki/agent.toml node-1
-    systemctl --quiet enable --now kontiki@agent
-    await_ready nodes/node-1
-    await "the default ServiceAccount exists" default field serviceaccounts/default .metadata.name
 }
 
 update_kontiki() {
-    install_files
+    if [ ! -e /etc/kontiki ]; then
+        install_kontiki
+        return
+    fi
+    dpkg --install kontiki.deb >/dev/null
     systemctl try-restart kontiki@server kontiki@agent kontiki-node-2.service 2>&1 | grep -v 'not found' || true
     await_replica
 }
@@ -391,6 +422,32 @@ after_reboot() {
     expect "none of them ran again" $'ran\nran\nran\nended' cat /srv/{done,failed,graceful}
     expect "the agent warns of no pod's network" '' \
         journalctl --quiet --boot -u kontiki@agent --grep 'cannot be connected to the network'
+}
+
+# Removes what the checks have added beside Kontiki's own installation.
+remove_additions() {
+    if [ -e /etc/kontiki/node-2.toml ]; then
+        systemctl --quiet disable --now kontiki-node-2
+        DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/no-bus on_node_2 kontiki agent --cleanup --config /etc/kontiki/node-2.toml
+        ip link delete node-2
+        ip netns delete node-2
+        rm -r /var/lib/kontiki/node-2
+    fi
+    systemctl --quiet disable --now kubectl-proxy
+    systemctl reset-failed
+    rm -f /etc/systemd/system/{kubectl-proxy,kontiki-node-2}.service /run/kubectl.sock
+}
+
+# This check comes last: only `scripts/guest update` brings Kontiki back.
+check_uninstall() {
+    pod doomed node-1 'exec sleep 3600' '' 'terminationGracePeriodSeconds: 1'
+    await_ready pods/doomed
+    remove_additions
+    expect "uninstall asks first" '*DELETE THE CLUSTER*nothing was changed*' kontiki uninstall
+    env -u KUBECONFIG kontiki uninstall --yes
+    apt-get --quiet --quiet --yes purge kontiki >/dev/null
+    machine_state >state-after
+    expect "the machine is as it was before the installation" '' diff state-before state-after
 }
 
 "$@"
