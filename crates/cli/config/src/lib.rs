@@ -45,6 +45,9 @@ pub struct ServerConfig {
     /// Another shared address for the pods of this machine, which cannot reach the other addresses if those are loopback ones.
     /// If it is set, it is the endpoint of `default/kubernetes`.
     pub pod_listen: Option<SocketAddr>,
+    /// The address of a relay at which pods reach the API, if there is no route between them and this machine. It is then the
+    /// endpoint of `default/kubernetes`, and webhooks and aggregated servers are called through their nodes.
+    pub pod_relay: Option<SocketAddr>,
     /// The address for Raft traffic from other replicas.
     pub peer_listen: SocketAddr,
     /// `host:port` at which clients and agents reach this replica; defaults to `listen`.
@@ -214,6 +217,7 @@ impl Default for ServerConfig {
             listen: SocketAddr::from(([0, 0, 0, 0], 6443)),
             shared_listen: None,
             pod_listen: None,
+            pod_relay: None,
             peer_listen: SocketAddr::from(([0, 0, 0, 0], 6444)),
             advertise: String::new(),
             advertise_peer: String::new(),

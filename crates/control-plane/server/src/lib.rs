@@ -28,8 +28,8 @@ use authentication::Authentication;
 use authority::Authorities;
 use axum::Router;
 use directory::Addresses;
-pub use identity::{IDENTITY, Identity, next_cluster_id};
-use kontiki_apiserver::extensions::outbound::OutboundOptions;
+pub use identity::{IDENTITY, Identity, generation, next_cluster_id};
+use kontiki_apiserver::extensions::outbound::{Direct, OutboundOptions, ThroughNodes};
 use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
@@ -328,7 +328,10 @@ fn api_options(
         liveness: dispatcher.clone(),
         outbound: OutboundOptions {
             allow_loopback: config.allow_loopback_extensions,
-            ..OutboundOptions::default()
+            dialer: match config.pod_relay {
+                Some(_) => Arc::new(ThroughNodes(dispatcher.clone())),
+                None => Arc::new(Direct),
+            },
         },
         service_ranges: kontiki_registry::ServiceRanges {
             ipv4: services.ipv4,
@@ -362,7 +365,7 @@ fn manager_options(
 ) -> Result<kontiki_controller_manager::Options> {
     let (consensus, dispatcher) = (consensus.clone(), dispatcher.clone());
     let authorities = authorities.clone();
-    let pod_listen = config.pod_listen;
+    let pod_listen = config.pod_relay.or(config.pod_listen);
     let settings = kontiki_controllers::Settings {
         cluster_cidr: config.pod_network()?,
         service_cidr: config.service_network()?,

@@ -32,6 +32,7 @@ mod resolve;
 mod self_signed;
 #[cfg(test)]
 pub(crate) mod tests;
+mod through_nodes;
 mod tls;
 
 pub use dial::{Address, Dialer, Direct, Io};
@@ -39,6 +40,7 @@ pub(crate) use guard::is_forbidden;
 pub use peer::{Destination, Peer, Trust};
 use pool::Pool;
 pub(crate) use resolve::endpoints;
+pub use through_nodes::ThroughNodes;
 pub use tls::Identity;
 
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
