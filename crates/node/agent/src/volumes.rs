@@ -82,7 +82,7 @@ impl VolumeManager {
     /// The host path of a volume.
     pub fn source(&self, pod: &Pod, volume: &Volume) -> PathBuf {
         if let Some(host) = &volume.host_path {
-            return PathBuf::from(&host.path);
+            return kontiki_runtime::node_container::host_path(&host.path);
         }
         if let Some(name) = csi::name(&self.cache, pod, volume) {
             return self.csi.target_path(pod.uid(), &name);

@@ -12,6 +12,7 @@
 
 mod address;
 mod cidr;
+pub mod container;
 mod dns;
 mod health;
 pub mod hollow;

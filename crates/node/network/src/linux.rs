@@ -46,7 +46,7 @@ use self::namespace::PodLinkState;
 use self::stack::Stack;
 use crate::health::HealthChecks;
 use crate::ipam::Ipam;
-use crate::localhost::Localhost;
+use crate::localhost::{self, Localhost};
 use crate::services::frame::Frame;
 use crate::{
     Announcement, Backend, Change, Cidr, Error, HostPort, Isolation, NodeNetwork, PodAttachment,
@@ -118,7 +118,7 @@ impl Linux {
             policies: Mutex::default(),
             host_ports: Mutex::default(),
             dns: tokio::sync::Mutex::default(),
-            resolv_conf: crate::resolv_conf::DEFAULT_PATH.into(),
+            resolv_conf: crate::resolv_conf::default_path(),
             checks: tokio::sync::Mutex::default(),
             localhost: None,
         }
@@ -368,7 +368,9 @@ impl Linux {
         };
         self.ipv4.update(frame, isolation).await?;
         if let Some(localhost) = &self.localhost {
-            localhost.lock().follow(ip, &self.ipv4.catalog.read());
+            let host_ports = localhost::relayed(self.host_ports.lock().values().flatten());
+            let catalog = self.ipv4.catalog.read();
+            localhost.lock().follow(ip, &catalog, &host_ports);
         }
         if self.plugins.is_none() && !self.host_ports.lock().is_empty() {
             // Lets local programs reach host ports from 127.0.0.1. The rules that keep pods away from loopback addresses must

@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 
 use crate::services::Protocol;
 use crate::services::catalog::Catalog;
+use crate::{HostPort, container};
 
 /// The maximum number of connections per port, and the listen backlog.
 const CONNECTIONS: u32 = 1024;
@@ -36,9 +37,10 @@ struct Forwarder {
 }
 
 impl Localhost {
-    /// Opens and closes listeners to match the catalog. They forward to NodePorts at the address `node`.
-    pub fn follow(&mut self, node: Ipv4Addr, catalog: &Catalog) {
-        let desired = published(catalog);
+    /// Opens and closes listeners to match the catalog. They forward to NodePorts and host ports at the address `node`.
+    pub fn follow(&mut self, node: Ipv4Addr, catalog: &Catalog, host_ports: &[u16]) {
+        let mut desired = published(catalog);
+        desired.extend(host_ports.iter().map(|port| (*port, *port)));
         self.0.retain(|port, forwarder| {
             let to = desired.get(port).map(|port| (node, *port).into());
             let stays = to == Some(forwarder.to);
@@ -102,6 +104,16 @@ fn published(catalog: &Catalog) -> BTreeMap<u16, u16> {
     ports
 }
 
+/// The host ports that get a listener. Rules serve them, so they only need one in a node container, where the relay to the
+/// user's machine finds ports by their listeners.
+pub fn relayed<'a>(host_ports: impl Iterator<Item = &'a HostPort>) -> Vec<u16> {
+    let is_relayed = |it: &&HostPort| {
+        let is_local = it.ip.is_none_or(|ip| ip == Ipv4Addr::LOCALHOST);
+        container::root().is_some() && is_local && it.protocol == Protocol::Tcp
+    };
+    host_ports.filter(is_relayed).map(|it| it.port).collect()
+}
+
 /// Agents on one machine share the port, so that it stays open when one of them ends.
 fn listen(port: u16) -> io::Result<TcpListener> {
     let socket = TcpSocket::new_v4()?;
@@ -163,10 +175,10 @@ mod tests {
         let other = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let port = other.local_addr().unwrap().port();
         let mut localhost = Localhost::default();
-        localhost.follow(NODE, &catalog(port, node_port, true));
+        localhost.follow(NODE, &catalog(port, node_port, true), &[]);
         assert!(localhost.0[&port].listener.is_none());
         drop(other);
-        localhost.follow(NODE, &catalog(port, node_port, true));
+        localhost.follow(NODE, &catalog(port, node_port, true), &[]);
 
         for port in [node_port, port] {
             let at = (Ipv4Addr::LOCALHOST, port);
@@ -183,10 +195,10 @@ mod tests {
         }
 
         let moved = Ipv4Addr::new(127, 0, 0, 3);
-        localhost.follow(moved, &catalog(port, node_port, true));
+        localhost.follow(moved, &catalog(port, node_port, true), &[]);
         assert_eq!(localhost.0[&port].to, (moved, node_port).into());
 
-        localhost.follow(NODE, &catalog(port, node_port, false));
+        localhost.follow(NODE, &catalog(port, node_port, false), &[]);
         assert!(localhost.0.is_empty());
         while TcpStream::connect((Ipv4Addr::LOCALHOST, port))
             .await

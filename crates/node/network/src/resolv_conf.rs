@@ -6,6 +6,11 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 pub const DEFAULT_PATH: &str = "/etc/resolv.conf";
+
+/// The file for the network namespace of this process.
+pub fn default_path() -> std::path::PathBuf {
+    crate::container::root().map_or_else(|| DEFAULT_PATH.into(), |it| it.join("etc/resolv.conf"))
+}
 pub(crate) const DNS_PORT: u16 = 53;
 const MAX_BYTES: u64 = 1024 * 1024;
 

@@ -13,6 +13,7 @@ mod logs;
 mod process_tree;
 mod processes;
 mod pull;
+mod system;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -35,6 +36,7 @@ use parking_lot::Mutex;
 use self::defaults::Defaults;
 use self::process_tree::KillOrder;
 pub use self::pull::DEFAULT_PROGRESS_TIMEOUT;
+pub use self::system::{SystemContainer, SystemMount};
 use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,

@@ -7,6 +7,7 @@ pub mod docker;
 pub mod fake;
 pub mod images;
 pub mod labels;
+pub mod node_container;
 mod streams;
 mod types;
 

@@ -13,6 +13,7 @@ use kontiki_apimachinery::volumes::{
     LOCAL_PATH, NODE_ATTRIBUTE, claim_volume_name, is_reserved_for,
 };
 use kontiki_base::resources;
+use kontiki_runtime::node_container;
 
 use super::dirs::make_dir;
 use super::{Error, host_path};
@@ -89,8 +90,8 @@ pub fn host_path_of(
     }
     let spec = volume.spec.unwrap_or_default();
     match (spec.host_path, spec.local) {
-        (Some(host), _) => Ok(host.path.into()),
-        (_, Some(local)) => Ok(local.path.into()),
+        (Some(host), _) => Ok(node_container::host_path(&host.path)),
+        (_, Some(local)) => Ok(node_container::host_path(&local.path)),
         _ => Err(Error::UnsupportedPersistentVolume),
     }
 }

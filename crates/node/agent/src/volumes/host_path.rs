@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
-use std::path::Path;
+
+use kontiki_runtime::node_container;
 
 use super::Error;
 use super::dirs::make_dir;
@@ -10,7 +11,7 @@ use crate::files::with_path;
 
 /// Creates the path if the volume's type asks for that, and checks its file type.
 pub(crate) fn ensure(path: &str, kind: &str) -> Result<(), Error> {
-    let path = Path::new(path);
+    let path = &*node_container::host_path(path);
     if !path.exists() {
         let made = match kind {
             // Docker's bind mounts need an existing source, so create a directory, like upstream.

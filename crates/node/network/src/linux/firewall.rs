@@ -9,7 +9,7 @@ use netlink_sys::protocols::NETLINK_NETFILTER;
 use super::firewalld::Firewalld;
 use super::forwarding::{self, Family, IPV4, IPV6, Pods};
 use super::netlink::{self, Attributes};
-use crate::Result;
+use crate::{Result, container};
 
 /// `NFNL_SUBSYS_NFTABLES` with `NFT_MSG_GETTABLE`.
 const GET_TABLES: u16 = 0xa01;
@@ -95,6 +95,10 @@ impl Firewall {
 
     /// Fails if the node's pods have no network, and adds lesser failures to `problems`.
     pub async fn open(&self, openings: &Openings, problems: &mut Vec<String>) -> Result<()> {
+        // A node container's network has no firewall, and the machine's programs would find none there.
+        if container::root().is_some() {
+            return Ok(());
+        }
         let tables = NftTables::list();
         forwarding::ensure(&IPV4, &tables, openings, openings.ipv4, problems).await?;
         if openings.ipv6.is_some() {
@@ -111,6 +115,9 @@ impl Firewall {
     }
 
     pub async fn remove(&self, bridge: &str) -> Result<()> {
+        if container::root().is_some() {
+            return Ok(());
+        }
         let tables = NftTables::list();
         let ipv4 = forwarding::remove(&IPV4, &tables, bridge).await;
         let ipv6 = forwarding::remove(&IPV6, &tables, bridge).await;

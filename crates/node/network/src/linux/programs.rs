@@ -18,7 +18,7 @@ pub async fn nft(text: &str) -> Result<()> {
         program: "nft",
         reason,
     };
-    let mut child = Command::new("nft")
+    let mut child = crate::container::nft()
         .args(["-f", "-"])
         .stdin(Stdio::piped())
         .stdout(Stdio::null())

@@ -59,6 +59,7 @@ fn host_config(spec: &ContainerSpec) -> HostConfig {
     HostConfig {
         network_mode: Some(match &spec.network {
             Namespace::Private => "none".into(),
+            Namespace::Host => crate::node_container::host_network_mode(),
             other => mode(other),
         }),
         ipc_mode: Some(match &spec.ipc {

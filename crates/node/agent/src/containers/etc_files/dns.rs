@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_network::resolv_conf::{DEFAULT_PATH, Error, ResolvConf, server_ip};
+use kontiki_network::resolv_conf::{Error, ResolvConf, default_path, server_ip};
 
 use crate::node::ClusterSettings;
 use crate::pod::PodExt as _;
@@ -37,7 +37,7 @@ fn compose(
     configured: Option<&Path>,
     read: impl Fn(&Path) -> Result<ResolvConf, Error>,
 ) -> Result<(String, Vec<String>), Error> {
-    let read_machine = || match read(configured.unwrap_or(Path::new(DEFAULT_PATH))) {
+    let read_machine = || match read(configured.unwrap_or(&default_path())) {
         // A machine that has never been on a network has no such file.
         Err(error) if configured.is_none() && error.cause.kind() == io::ErrorKind::NotFound => {
             Ok(ResolvConf::default())
@@ -163,6 +163,7 @@ fn apply_limits(config: &mut ResolvConf) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_network::resolv_conf::DEFAULT_PATH;
     use serde_json::{Value, json};
 
     use super::*;
