@@ -1,41 +1,55 @@
 //! Maintains `~/.kube/config`, which kubectl uses by default: `up` adds its cluster to the existing ones, and `down --purge`
 //! removes it.
 //!
-//! This only applies to the cluster in the default directory. An entry with the same name for another machine is not changed.
+//! This only applies to the default cluster and to named ones. An entry with the same name for another machine is not changed.
 
 use std::path::Path;
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, ensure};
 use kontiki_io::files;
 use serde_json::{Value, json};
 
 use super::{CONTEXT, USER};
 
-/// The entries of a cluster in a kubeconfig: the name of the list, and the name of the entry.
-const ENTRIES: [(&str, &str); 3] = [
-    ("clusters", CONTEXT),
-    ("contexts", CONTEXT),
-    ("users", USER),
-];
 const CURRENT: &str = "current-context";
 /// The addresses of clusters that `up` creates. Entries with the same name and another address belong to somebody else.
 const LOCAL: &str = "https://127.0.0.1:";
 
-/// Adds the entries of the kubeconfig `own` to `file`, and selects their context. Returns false if the name is taken.
-pub fn add(file: &Path, own: &Path) -> Result<bool> {
-    let own = read(own)?;
+/// The entries of a cluster in a kubeconfig: the name of the list, and the name of the entry.
+fn entries(context: &str) -> [(&'static str, String); 3] {
+    [
+        ("clusters", context.to_owned()),
+        ("contexts", context.to_owned()),
+        ("users", USER.replace(CONTEXT, context)),
+    ]
+}
+
+/// Adds the entries of the kubeconfig `own` to `file` under the name `context`, and selects that. Returns false if the name is
+/// taken.
+pub fn add(file: &Path, own: &Path, context: &str) -> Result<bool> {
+    let (own, keys) = (read(own)?, entries(context));
     let mut all = if file.exists() {
         read(file)?
     } else {
-        json!({"apiVersion": "v1", "kind": "Config"})
+        Value::Null
     };
+    // An empty file is a valid kubeconfig.
+    if all.is_null() {
+        all = json!({"apiVersion": "v1", "kind": "Config"});
+    }
+    ensure!(all.is_object(), "{} is not a kubeconfig", file.display());
     let before = all.clone();
-    let existing_server = entry_of(&all, ENTRIES[0])["cluster"]["server"].as_str();
+    let existing_server = server(&all, context);
     if existing_server.is_some_and(|server| !server.starts_with(LOCAL)) {
         return Ok(false);
     }
-    for key @ (list, name) in ENTRIES {
-        let new = entry_of(&own, key).clone();
+    let user = keys[2].1.clone();
+    for ((list, name), (_, own_name)) in keys.into_iter().zip(entries(CONTEXT)) {
+        let mut new = entry_of(&own, list, &own_name).clone();
+        new["name"] = name.as_str().into();
+        if list == "contexts" {
+            new["context"] = json!({"cluster": context, "user": user});
+        }
         if !all[list].is_array() {
             all[list] = json!([]);
         }
@@ -49,7 +63,7 @@ pub fn add(file: &Path, own: &Path) -> Result<bool> {
             None => entries.push(new),
         }
     }
-    all[CURRENT] = CONTEXT.into();
+    all[CURRENT] = context.into();
     if all != before {
         if let Some(folder) = file.parent() {
             files::create_private_dir(folder)?;
@@ -59,17 +73,19 @@ pub fn add(file: &Path, own: &Path) -> Result<bool> {
     Ok(true)
 }
 
-/// Removes the entries of the kubeconfig `own` from `file`, and deletes the file if nothing else is left.
-pub fn remove(file: &Path, own: &Path) -> Result<()> {
+/// Removes the entries of the kubeconfig `own` that `file` has under the name `context`, and deletes the file if nothing else
+/// is left.
+pub fn remove(file: &Path, own: &Path, context: &str) -> Result<()> {
     if !file.exists() || !own.exists() {
         return Ok(());
     }
     let (own, mut all) = (read(own)?, read(file)?);
-    if entry_of(&own, ENTRIES[0]) != entry_of(&all, ENTRIES[0]) {
+    // The authorities are not compared, because a rotation only updates the kubeconfig with which it is run.
+    if server(&own, CONTEXT).is_none_or(|own| server(&all, context) != Some(own)) {
         return Ok(());
     }
     let mut n_left = 0;
-    for (list, name) in ENTRIES {
+    for (list, name) in entries(context) {
         if let Some(entries) = all[list].as_array_mut() {
             entries.retain(|entry| entry["name"] != name);
             n_left += entries.len();
@@ -78,13 +94,17 @@ pub fn remove(file: &Path, own: &Path) -> Result<()> {
     if n_left == 0 {
         return Ok(std::fs::remove_file(file)?);
     }
-    if all[CURRENT] == CONTEXT {
+    if all[CURRENT] == context {
         all[CURRENT] = "".into();
     }
     write(file, &all)
 }
 
-fn entry_of<'a>(config: &'a Value, (list, name): (&str, &str)) -> &'a Value {
+fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {
+    entry_of(config, "clusters", cluster)["cluster"]["server"].as_str()
+}
+
+fn entry_of<'a>(config: &'a Value, list: &str, name: &str) -> &'a Value {
     let mut entries = crate::json::items(&config[list]).iter();
     let entry = entries.find(|entry| entry["name"] == name);
     entry.unwrap_or(&Value::Null)
@@ -120,35 +140,51 @@ mod tests {
     fn add_and_remove_keep_other_clusters() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(".kube/config");
-        assert!(add(&file, &own(dir.path(), 1)).unwrap());
+        assert!(add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
         let client_config = super::super::read(&file).unwrap();
         assert_eq!(client_config.identity.unwrap().cert_pem.len(), 1500);
-        remove(&file, &own(dir.path(), 1)).unwrap();
+        remove(&file, &own(dir.path(), 1), CONTEXT).unwrap();
         assert!(!file.exists());
 
         let foreign = "apiVersion: v1\nkind: Config\ncurrent-context: prod\nclusters:\n- name: prod\n  cluster:\n    \
                       server: https://prod:6443\ncontexts:\n- name: prod\n  context:\n    cluster: prod\n    user: '007'\n";
         std::fs::write(&file, foreign).unwrap();
-        assert!(add(&file, &own(dir.path(), 1)).unwrap());
+        assert!(add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
         let mut config = read(&file).unwrap();
         assert_eq!(config[CURRENT], "kontiki");
         config["contexts"][1]["context"]["namespace"] = "dev".into();
         write(&file, &config).unwrap();
         // The same cluster, started again on another port.
-        assert!(add(&file, &own(dir.path(), 2)).unwrap());
+        assert!(add(&file, &own(dir.path(), 2), CONTEXT).unwrap());
         let config = read(&file).unwrap();
         assert_eq!(config["contexts"][1]["context"]["namespace"], "dev");
         assert_eq!(
             config["clusters"][1]["cluster"]["server"],
             "https://127.0.0.1:2"
         );
-        remove(&file, &own(dir.path(), 1)).unwrap();
+        remove(&file, &own(dir.path(), 1), CONTEXT).unwrap();
         assert_eq!(read(&file).unwrap(), config, "that is another cluster");
-        remove(&file, &own(dir.path(), 2)).unwrap();
+        remove(&file, &own(dir.path(), 2), CONTEXT).unwrap();
         let left = read(&file).unwrap();
         assert_eq!(left["clusters"].as_array().unwrap().len(), 1);
         assert_eq!(left["contexts"][0]["context"]["user"], "007");
         assert_eq!(left[CURRENT], "");
+    }
+
+    #[test]
+    fn named_clusters_have_entries_of_their_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("config");
+        std::fs::write(&file, "").unwrap();
+        assert!(add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
+        assert!(add(&file, &own(dir.path(), 2), "kontiki-dev").unwrap());
+        let current = super::super::read(&file).unwrap();
+        assert_eq!(current.server, "https://127.0.0.1:2");
+        assert!(current.identity.is_some());
+        remove(&file, &own(dir.path(), 2), "kontiki-dev").unwrap();
+        let left = read(&file).unwrap();
+        assert_eq!(left["users"].as_array().unwrap().len(), 1);
+        assert_eq!(server(&left, CONTEXT), Some("https://127.0.0.1:1"));
     }
 
     #[test]
@@ -157,8 +193,8 @@ mod tests {
         let file = dir.path().join("config");
         let foreign = "clusters:\n- name: kontiki\n  cluster: {server: 'https://10.0.0.1:6443'}\n";
         std::fs::write(&file, foreign).unwrap();
-        assert!(!add(&file, &own(dir.path(), 1)).unwrap());
-        remove(&file, &own(dir.path(), 1)).unwrap();
+        assert!(!add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
+        remove(&file, &own(dir.path(), 1), CONTEXT).unwrap();
         assert_eq!(files::read(&file).unwrap(), foreign);
     }
 }
