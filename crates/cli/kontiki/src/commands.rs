@@ -17,6 +17,9 @@ pub mod explain;
 pub mod gateway;
 pub mod history;
 pub mod image;
+pub mod list;
+pub mod local;
+pub mod logs;
 pub mod member;
 pub mod plan;
 pub mod server;
@@ -41,6 +44,19 @@ enum Command {
     Up(up::Args),
     /// Stop the cluster on this machine
     Down(down::Args),
+    /// Start a cluster on this machine and leave it running: `up --detach`
+    Start(up::Args),
+    /// Stop the cluster on this machine and keep its data: `down`
+    Stop(down::Args),
+    /// Stop the cluster on this machine and delete its data: `down --purge`
+    Delete(down::Args),
+    /// List the clusters on this machine
+    List(list::Args),
+    /// Show the logs of the replicas and nodes of a cluster on this machine
+    Logs(logs::Args),
+    /// The helper processes of nodes in containers
+    #[command(hide = true, subcommand)]
+    Local(local::Helper),
     /// Run one replica of the control plane
     Server(server::Args),
     /// Run a stateless REST gateway in front of the replicas
@@ -94,7 +110,12 @@ impl Cli {
         let _ = rustls::crypto::ring::default_provider().install_default();
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
-            Command::Down(args) => block_on(down::run(args)),
+            Command::Down(args) | Command::Stop(args) => block_on(down::run(args)),
+            Command::Start(args) => block_on(up::run(args.detached())),
+            Command::Delete(args) => block_on(down::run(args.purging())),
+            Command::List(args) => list::run(&args),
+            Command::Logs(args) => block_on(logs::run(args)),
+            Command::Local(helper) => local::run(helper),
             Command::Server(args) => block_on(server::run(args)),
             Command::Gateway(args) => block_on(gateway::run(args)),
             Command::Agent(args) => block_on(agent::run(args)),
