@@ -12,6 +12,7 @@ mod failover;
 mod full_disk;
 mod getting_started;
 mod kubeconfig;
+mod local_clusters;
 mod membership;
 mod oidc;
 mod operations;

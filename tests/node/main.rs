@@ -19,6 +19,7 @@ mod host_address;
 mod idle;
 mod ingress;
 mod kubelet;
+mod node_containers;
 mod outages;
 mod purge;
 mod registry;

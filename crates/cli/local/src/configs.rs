@@ -34,11 +34,12 @@ pub fn remove_unfinished(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Writes keys, the kubeconfig, and a configuration file for each process. Existing valid files are kept.
+/// Writes keys, the kubeconfig, and a configuration file for each process. Existing valid files are kept. `pod_api` is the
+/// address at which pods reach the API.
 pub fn write(
     layout: &Layout,
     settings: &Settings,
-    pod_listen: Option<SocketAddr>,
+    pod_api: Option<SocketAddr>,
 ) -> Result<Authority> {
     let pki = layout.pki();
     follow_rotation(layout, settings)?;
@@ -60,7 +61,8 @@ pub fn write(
     files::create_private_dir(&layout.configs())?;
     for idx in 1..=settings.servers {
         let config = ServerConfig {
-            pod_listen,
+            pod_listen: pod_api.filter(|_| settings.containers.is_none()),
+            pod_relay: pod_api.filter(|_| settings.containers.is_some()),
             ..server_config(layout, settings, idx, tokens.clone())
         };
         let pki = config.data_dir.join("pki");
@@ -84,12 +86,31 @@ pub fn write(
     Ok(api)
 }
 
-/// Copies the authorities from a replica, because they may have been rotated since the last start.
+/// The address of the relay that the replicas were last configured with.
+pub fn pod_relay(layout: &Layout) -> Option<SocketAddr> {
+    let path = layout.config(&Settings::server_name(1));
+    kontiki_config::load::<ServerConfig>(&path).ok()?.pod_relay
+}
+
+/// Gives a node a new key, and a certificate that no revocation before `revision` applies to.
+pub fn reissue_node(layout: &Layout, api: &Authority, name: &str, revision: u64) -> Result<()> {
+    let pair = api.issue(&Subject::node(name).issued_at(revision))?;
+    pair.save(&layout.data(name).join("pki"), "node")
+}
+
+/// Copies the authorities from a replica, because they may have been rotated or restored since the last start. A replica that
+/// has left the cluster has missed that, so the one that has written them last counts.
 fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
     let folders =
         (1..=settings.servers).map(|idx| layout.data(&Settings::server_name(idx)).join("pki"));
-    let mut folders = folders.filter(|pki| pki.join(kontiki_pki::TOKEN_KEY).exists());
-    let Some(replica_pki) = folders.next() else {
+    let folders: Vec<PathBuf> = folders
+        .filter(|pki| pki.join(kontiki_pki::TOKEN_KEY).exists())
+        .collect();
+    let last_write = |pki: &&PathBuf| {
+        let written = |name| pki.join(name).metadata().ok()?.modified().ok();
+        kontiki_pki::SERVER_FILES.iter().filter_map(written).max()
+    };
+    let Some(replica_pki) = folders.iter().max_by_key(last_write) else {
         return Ok(());
     };
     for name in kontiki_pki::SERVER_FILES {
@@ -102,7 +123,11 @@ fn follow_rotation(layout: &Layout, settings: &Settings) -> Result<()> {
     };
     let admin = |dir: &std::path::Path| kontiki_pki::CertKeyPair::load(dir, "admin").ok().flatten();
     let own = admin(&layout.pki()).and_then(|own| revision(&own));
-    match admin(&replica_pki) {
+    match folders
+        .iter()
+        .filter_map(|pki| admin(pki))
+        .max_by_key(revision)
+    {
         Some(replica_admin) if revision(&replica_admin).unwrap_or(0) > own.unwrap_or(0) => {
             replica_admin.save(&layout.pki(), "admin")
         }
@@ -148,7 +173,10 @@ fn agent_config(layout: &Layout, settings: &Settings, idx: u32) -> AgentConfig {
     AgentConfig {
         servers: servers.collect(),
         data_dir: layout.data(&node_name),
-        docker_host: docker::host(),
+        docker_host: match &settings.containers {
+            Some(containers) => containers.docker_host.clone(),
+            None => docker::host(),
+        },
         node_address: settings.host.node_address,
         node_ipv6_address: settings.host.node_ipv6_address,
         node_interface: settings.host.node_interface.clone(),

@@ -3,22 +3,54 @@
 //! It makes only two requests, so it does not use the runtime's Docker client.
 
 use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use kontiki_io::files;
 use kontiki_runtime::docker::DEFAULT_HOST;
+use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
 
-/// `DOCKER_HOST`, or the default socket.
+/// The engine that the `docker` command uses: that of `DOCKER_HOST`, or else of the current context, or else the default one.
 pub fn host() -> String {
-    std::env::var("DOCKER_HOST")
-        .ok()
-        .filter(|host| !host.is_empty())
+    variable("DOCKER_HOST")
+        .or_else(|| context_host(&config_dir(), variable("DOCKER_CONTEXT")))
         .unwrap_or_else(|| DEFAULT_HOST.into())
+}
+
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// The directory of the `docker` command's settings.
+pub(crate) fn config_dir() -> PathBuf {
+    let default = || files::default_data_dir().with_file_name(".docker");
+    variable("DOCKER_CONFIG").map_or_else(default, PathBuf::from)
+}
+
+pub(crate) fn read_json(path: &Path) -> Option<Value> {
+    serde_json::from_str(&files::read(path).ok()?).ok()
+}
+
+/// The socket of a context, by default the current one. Contexts for other machines do not count: they cannot run a local
+/// cluster.
+fn context_host(dir: &Path, name: Option<String>) -> Option<String> {
+    let name = match name {
+        Some(name) => Value::from(name),
+        None => read_json(&dir.join("config.json"))?
+            .get("currentContext")?
+            .clone(),
+    };
+    let folders = std::fs::read_dir(dir.join("contexts/meta")).ok()?.flatten();
+    let mut contexts = folders.filter_map(|it| read_json(&it.path().join("meta.json")));
+    let context = contexts.find(|it| it["Name"] == name)?;
+    let host = context["Endpoints"]["docker"]["Host"].as_str()?;
+    host.starts_with("unix://").then(|| host.to_owned())
 }
 
 /// Fails with advice when no Docker Engine answers at `host`.
@@ -35,7 +67,8 @@ pub async fn check(host: &str) -> Result<()> {
     let response = match get(host, "/_ping").await {
         Err(error) if is_denied(&error) => {
             return Err(error.context(format!(
-                "permission denied for the Docker Engine at {host}: run this as root, or as a member of the socket's group"
+                "permission denied for the Docker Engine at {host}: run this as root, or as a member of the socket's group \
+                 (`sudo usermod -aG docker $USER`, then log in again)"
             )));
         }
         response => response.with_context(advice)?,
@@ -56,7 +89,7 @@ fn is_denied(error: &anyhow::Error) -> bool {
 pub async fn bridge_address(host: &str) -> Option<Ipv4Addr> {
     let response = get(host, "/networks/bridge").await.ok()?;
     let (_, body) = response.split_once("\r\n\r\n")?;
-    let network: serde_json::Value = serde_json::from_str(body).ok()?;
+    let network: Value = serde_json::from_str(body).ok()?;
     let bridge = network["Options"]["com.docker.network.bridge.name"].as_str()?;
     nix::ifaddrs::getifaddrs()
         .ok()?
@@ -82,6 +115,23 @@ async fn get(host: &str, path: &str) -> Result<String> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn socket_of_the_current_context_is_used() {
+        let dir = tempfile::tempdir().unwrap();
+        for (name, host) in [("desktop", "unix:///desktop.sock"), ("far", "ssh://far")] {
+            let folder = dir.path().join("contexts/meta").join(name);
+            std::fs::create_dir_all(&folder).unwrap();
+            let meta = serde_json::json!({"Name": name, "Endpoints": {"docker": {"Host": host}}});
+            std::fs::write(folder.join("meta.json"), meta.to_string()).unwrap();
+        }
+        let host = |name: Option<&str>| super::context_host(dir.path(), name.map(String::from));
+        assert_eq!(host(None), None);
+        let config = r#"{"currentContext": "desktop"}"#;
+        std::fs::write(dir.path().join("config.json"), config).unwrap();
+        assert_eq!(host(None).unwrap(), "unix:///desktop.sock");
+        assert_eq!([host(Some("far")), host(Some("default"))], [None, None]);
+    }
+
     #[tokio::test]
     async fn missing_engine_error_says_how_to_install_it() {
         let error = super::check("unix:///nonexistent.sock").await.unwrap_err();

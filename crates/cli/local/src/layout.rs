@@ -80,13 +80,6 @@ impl Layout {
         self.dir.join("kubeconfig")
     }
 
-    /// `~/.kube/config`, if this is the cluster in the default directory. Other clusters are not added to that file.
-    pub fn shared_kubeconfig(&self) -> Option<PathBuf> {
-        let path = (self.dir == files::default_data_dir()).then(files::default_kubectl_config)?;
-        // The file is replaced by a rename, so a symbolic link has to be resolved first.
-        Some(path.canonicalize().unwrap_or(path))
-    }
-
     /// A bearer token with the administrator's rights, for scripts.
     pub fn admin_token(&self) -> PathBuf {
         self.dir.join("admin-token")

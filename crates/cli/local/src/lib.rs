@@ -1,9 +1,14 @@
-//! This machine: the local cluster that `kontiki up` creates and `kontiki down` removes, and the local Docker Engine.
+//! This machine: the local clusters that `kontiki up` creates and `kontiki down` removes, and the local Docker Engine.
 
+pub mod clusters;
 pub mod configs;
+pub mod containers;
 pub mod docker;
 pub mod images;
+pub mod kubeconfigs;
 pub mod layout;
+pub mod logs;
 pub mod networks;
 pub mod process;
 pub mod settings;
+pub mod sudo;

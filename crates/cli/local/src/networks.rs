@@ -35,6 +35,11 @@ impl UsedNetworks {
         used
     }
 
+    /// Also avoids the networks of a cluster that has no routes at the moment.
+    pub fn add(&mut self, cidrs: &str) {
+        self.routes.extend(ipv4(cidrs));
+    }
+
     /// Parses `/proc/net/route`, whose addresses are hexadecimal and in native byte order.
     fn parse(routes: &str) -> Self {
         let route = |line: &str| {

@@ -25,6 +25,9 @@ pub const DETACHED: &str = "KONTIKI_DETACHED";
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The process that connects this machine with nodes in containers.
+pub const RELAY: &str = "relay";
+
 /// A process of the cluster, by name.
 #[derive(Debug, Clone)]
 pub struct Process {
@@ -41,7 +44,11 @@ impl Process {
         Self {
             name: name.into(),
             pid_file: layout.run().join(format!("{name}.pid")),
-            config: layout.config(name),
+            config: if name == RELAY {
+                layout.settings()
+            } else {
+                layout.config(name)
+            },
             log: layout.logs().join(format!("{name}.log")),
         }
     }
@@ -65,11 +72,15 @@ impl Process {
             let command = fs::read(entry.path().join("cmdline")).unwrap_or_default();
             let command = String::from_utf8_lossy(&command);
             let words: Vec<&str> = command.split('\0').collect();
-            let [_, "server" | "agent", "--config", config, ..] = &words[..] else {
-                continue;
+            let (name, config) = match &words[..] {
+                [_, "server" | "agent", "--config", config, ..]
+                | [_, "local", "node", "--config", config, ..] => {
+                    let name = Path::new(config).file_stem().unwrap_or_default();
+                    (name.to_string_lossy(), Path::new(config))
+                }
+                [_, "local", RELAY, "--config", config, ..] => (RELAY.into(), Path::new(config)),
+                _ => continue,
             };
-            let config = Path::new(config);
-            let name = config.file_stem().unwrap_or_default().to_string_lossy();
             let process = Self::new(layout, &name);
             let pid = entry.file_name().to_string_lossy().into_owned();
             // In a container, the same path is a different file.
@@ -81,6 +92,14 @@ impl Process {
             }
         }
         Ok(())
+    }
+
+    pub fn is_server(&self) -> bool {
+        self.name.starts_with("server-")
+    }
+
+    pub fn is_node(&self) -> bool {
+        self.name.starts_with("node-")
     }
 
     fn write_pid_file(&self, pid: &str) -> Result<()> {
@@ -132,7 +151,7 @@ impl Process {
             .open(&self.log)
             .with_context(|| format!("cannot write {}", self.log.display()))?;
         let child = Command::new(std::env::current_exe()?)
-            .arg(subcommand)
+            .args(subcommand.split(' '))
             .arg("--config")
             .arg(&self.config)
             .env(DETACHED, "1")

@@ -33,6 +33,28 @@ pub struct Settings {
     /// Left out of the file while it is empty, because older versions refuse unknown keys.
     #[serde(default, skip_serializing_if = "HostSettings::is_empty")]
     pub host: HostSettings,
+    /// Present if the nodes run in containers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub containers: Option<ContainerSettings>,
+}
+
+/// How nodes run in containers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct ContainerSettings {
+    /// The engine that holds the nodes' data.
+    pub docker_host: String,
+    #[serde(default)]
+    pub mounts: Vec<Folder>,
+}
+
+/// A folder of this machine that pods can use as a `hostPath`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields)]
+pub struct Folder {
+    pub source: String,
+    /// The path by which pods name it.
+    pub target: String,
 }
 
 /// What the user has stated about this machine. Whatever is `None` is detected.
@@ -101,6 +123,7 @@ impl Settings {
             service_cidr,
             ingress_ports,
             host: HostSettings::default(),
+            containers: None,
         };
         settings.check_free()?;
         Ok(settings)
@@ -245,6 +268,20 @@ mod tests {
             assert_eq!(text.contains("[host]"), has_table, "{text}");
             assert_eq!(kontiki_config::load::<Settings>(&path).unwrap(), settings);
         }
+    }
+
+    #[test]
+    fn stored_settings_of_nodes_in_containers_keep_their_form() {
+        let text = "cluster-id = \"c\"\nservers = 1\nnodes = 1\nport = 6443\nserver-ports = [[6453, 6454]]\n\
+                    cluster-cidr = \"10.244.0.0/16\"\nservice-cidr = \"10.96.0.0/16\"\ningress-ports = [80, 443]\n\n\
+                    [containers]\ndocker-host = \"unix:///d.sock\"\n\n\
+                    [[containers.mounts]]\nsource = \"/home/a\"\ntarget = \"/src\"\n";
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("cluster.toml");
+        std::fs::write(&path, text).unwrap();
+        let settings: Settings = kontiki_config::load(&path).unwrap();
+        kontiki_config::save(&path, &settings).unwrap();
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), text);
     }
 
     #[test]

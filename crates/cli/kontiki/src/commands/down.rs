@@ -4,46 +4,58 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
-use kontiki_client::kubeconfig::shared;
-use kontiki_io::files;
 use kontiki_io::output::Progress;
+use kontiki_local::containers::Containers;
 use kontiki_local::layout::Layout;
-use kontiki_local::process::Process;
+use kontiki_local::process::{Process, RELAY};
+use kontiki_local::settings::Settings;
+use kontiki_local::{clusters, docker, kubeconfigs};
+
+use super::local::{ClusterArgs, check_owner};
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Directory of the cluster [default: ~/.kontiki]
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
-    /// Also delete all data and keys, and the nodes' pause image
+    #[command(flatten)]
+    cluster: ClusterArgs,
+    /// Also delete all data and keys, and the images of the nodes themselves
     #[arg(long)]
     purge: bool,
 }
 
+impl Args {
+    pub fn purging(mut self) -> Self {
+        self.purge = true;
+        self
+    }
+}
+
 pub async fn run(args: Args) -> Result<()> {
-    let layout = Layout::new(&args.data_dir.unwrap_or_else(files::default_data_dir));
+    let layout = args.cluster.layout()?;
     let has_cluster = layout.has_cluster()?;
+    check_owner(&layout)?;
     // An interrupted start or purge may have left keys and other files, but no settings.
     let has_cluster_files = has_cluster || layout.has_cluster_files();
     if has_cluster || (has_cluster_files && layout.run().exists()) {
         stop(&layout, args.purge).await?;
     } else if !(has_cluster_files && args.purge) {
         println!("no cluster in {}", layout.dir().display());
+        if args.cluster.data_dir.is_none() && !clusters::all().is_empty() {
+            println!("`kontiki list` shows the others, which --name selects.");
+        }
         return Ok(());
     }
     if args.purge {
-        if let Some(file) = layout.shared_kubeconfig() {
-            let removed = shared::remove(&file, &layout.kubeconfig());
-            removed.unwrap_or_else(|error| {
-                eprintln!("note: failed to remove the cluster from ~/.kube/config: {error:#}")
-            });
-        }
+        kubeconfigs::withdraw(&layout).unwrap_or_else(|error| {
+            eprintln!("note: failed to remove the cluster from ~/.kube/config: {error:#}")
+        });
         remove(&layout)?;
+        clusters::remove_empty_parent(&layout);
         println!("The cluster was deleted.");
     } else {
         println!(
-            "The data is kept in {}. Run `kontiki up` to start the cluster again.",
-            layout.dir().display()
+            "The data is kept in {}. Run `kontiki up{}` to start the cluster again.",
+            layout.dir().display(),
+            clusters::flag(&layout)
         );
     }
     Ok(())
@@ -70,32 +82,49 @@ fn remove(layout: &Layout) -> Result<()> {
 pub async fn stop(layout: &Layout, purge: bool) -> Result<()> {
     Process::adopt_orphans(layout)?;
     let mut progress = Progress::default();
-    let processes = Process::all(layout);
-    let (agents, servers): (Vec<_>, Vec<_>) = processes
-        .iter()
-        .partition(|process| process.name.starts_with("node-"));
     progress.begin("agents");
-    for agent in &agents {
-        agent.stop().await?;
-    }
-    progress.end(&format!("{} stopped", agents.len()));
+    let n_agents = stop_all(layout, Process::is_node).await?;
+    progress.end(&format!("{n_agents} stopped"));
     progress.begin("containers");
     // Without a container engine, containers remain, but the control plane is stopped anyway.
-    let cleaned = clean_nodes(layout, purge);
+    let cleaned = remove_containers(layout, purge).await;
     let outcome = cleaned.as_ref().map_or("some remain", |()| "removed");
     progress.end(outcome);
     progress.begin("control plane");
-    for server in &servers {
-        server.stop().await?;
-    }
-    progress.end(&format!("{} replicas stopped", servers.len()));
+    let n_servers = stop_all(layout, |_| true).await?;
+    progress.end(&format!("{n_servers} replicas stopped"));
     cleaned.context(
         "some containers or networks remain; fix the following and run `kontiki down` again",
     )
 }
 
-/// Runs `agent --cleanup` for every node, even if it fails for some.
-fn clean_nodes(layout: &Layout, purge: bool) -> Result<()> {
+/// Stops the processes that `is_chosen` accepts, and returns their number.
+pub async fn stop_all(layout: &Layout, is_chosen: impl Fn(&Process) -> bool) -> Result<usize> {
+    let mut processes = Process::all(layout);
+    processes.retain(is_chosen);
+    for process in &processes {
+        process.stop().await?;
+    }
+    Ok(processes.len())
+}
+
+/// Removes the pods and networks of the nodes, whose agents must have stopped, and the nodes' own containers.
+pub async fn remove_containers(layout: &Layout, purge: bool) -> Result<()> {
+    let settings: Option<Settings> = kontiki_config::load(&layout.settings()).ok();
+    let containers = settings.as_ref().and_then(Containers::of);
+    let Some(containers) = containers else {
+        return clean_nodes(layout, &["agent"], purge);
+    };
+    Process::new(layout, RELAY).stop().await?;
+    docker::check(containers.docker_host()).await?;
+    if containers.has_data().await? {
+        clean_nodes(layout, &["local", "node"], purge)?;
+    }
+    containers.remove(purge).await
+}
+
+/// Runs `SUBCOMMAND --cleanup` for every node, even if it fails for some.
+fn clean_nodes(layout: &Layout, subcommand: &[&str], purge: bool) -> Result<()> {
     let mut configs: Vec<PathBuf> = std::fs::read_dir(layout.configs())
         .into_iter()
         .flatten()
@@ -107,7 +136,9 @@ fn clean_nodes(layout: &Layout, purge: bool) -> Result<()> {
         })
         .collect();
     configs.sort();
-    let cleaned = configs.iter().map(|config| clean_node(config, purge));
+    let cleaned = configs
+        .iter()
+        .map(|config| clean_node(config, subcommand, purge));
     let failures: Vec<String> = cleaned
         .filter_map(|cleaned| Some(format!("{:#}", cleaned.err()?)))
         .collect();
@@ -117,9 +148,12 @@ fn clean_nodes(layout: &Layout, purge: bool) -> Result<()> {
     Ok(())
 }
 
-fn clean_node(config: &Path, purge: bool) -> Result<()> {
+fn clean_node(config: &Path, subcommand: &[&str], purge: bool) -> Result<()> {
     let mut command = Command::new(std::env::current_exe()?);
-    command.args(["agent", "--cleanup", "--config"]).arg(config);
+    command
+        .args(subcommand)
+        .args(["--cleanup", "--config"])
+        .arg(config);
     if purge {
         command.arg("--purge");
     }
@@ -145,7 +179,10 @@ mod tests {
         std::fs::create_dir(dir.path().join("run")).unwrap();
         std::fs::write(&other, "1").unwrap();
         let args = Args {
-            data_dir: Some(dir.path().to_owned()),
+            cluster: ClusterArgs {
+                name: None,
+                data_dir: Some(dir.path().to_owned()),
+            },
             purge: true,
         };
         run(args).await.unwrap();

@@ -1,38 +1,26 @@
 //! `kontiki up`: starts a whole cluster on this machine, as separate processes.
 
+mod containers;
 mod host;
+mod start;
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::pin::pin;
-use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail};
-use kontiki_apimachinery::time;
-use kontiki_base::clock::SystemClock;
-use kontiki_client::api::ApiClient;
-use kontiki_client::json::{text, true_condition};
-use kontiki_client::kubeconfig;
-use kontiki_io::files;
+use anyhow::{Result, anyhow, bail};
 use kontiki_io::output::Progress;
 use kontiki_local::layout::Layout;
 use kontiki_local::networks::UsedNetworks;
 use kontiki_local::process::Process;
-use kontiki_local::settings::{Settings, check_free, loopback};
-use kontiki_local::{configs, docker, process};
+use kontiki_local::settings::{Settings, check_free};
+use kontiki_local::{clusters, configs, docker, kubeconfigs};
 use kontiki_server::process::shutdown_signal;
-use serde_json::Value;
-use tokio::time::timeout;
 
+use self::containers::ContainerArgs;
 use self::host::HostArgs;
+use self::start::Start;
+use super::local::{ClusterArgs, check_owner};
 use crate::preflight;
-
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
-/// Timeout of one readiness check. A replica that waits for its peers accepts connections but does not respond.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
-/// The last object that controllers create in a new cluster, because its CRD has to be established first.
-const GATEWAY_CLASS: &str = "/apis/gateway.networking.k8s.io/v1/gatewayclasses/kontiki";
 
 #[derive(Debug, Default, clap::Args)]
 pub struct Args {
@@ -42,16 +30,16 @@ pub struct Args {
     /// Number of nodes [default: 1, or as before]
     #[arg(long, value_parser = clap::value_parser!(u32).range(..=MAX_NODES))]
     nodes: Option<u32>,
-    /// Directory of the cluster [default: ~/.kontiki]
-    #[arg(long)]
-    data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: ClusterArgs,
     /// Return once the cluster is ready and leave it running
     #[arg(long)]
     detach: bool,
     /// Give pods and Services IPv6 addresses too; cannot be changed later
     #[arg(long)]
     ipv6: bool,
-    /// API port; each replica's own ports follow in steps of ten. 0 chooses free ports [default: 6443, or as before]
+    /// API port; each replica's own ports follow in steps of ten. 0 chooses free ports [default: 6443, or 0 with --name, or as
+    /// before]
     #[arg(long, value_parser = clap::value_parser!(u16).range(..=MAX_PORT))]
     port: Option<u16>,
     /// Network of pods, optionally followed by a comma and an IPv6 network; cannot be changed later [default: a free /16 from
@@ -62,7 +50,16 @@ pub struct Args {
     #[arg(long, value_name = "CIDR")]
     service_cidr: Option<String>,
     #[command(flatten)]
+    containers: ContainerArgs,
+    #[command(flatten)]
     host: HostArgs,
+}
+
+impl Args {
+    pub fn detached(mut self) -> Self {
+        self.detach = true;
+        self
+    }
 }
 
 /// The number of /24 networks in the cluster's /16.
@@ -73,44 +70,72 @@ const MAX_PORT: i64 = 65_400;
 
 /// Creates the files, starts the processes, waits until the cluster is ready, and prints what to do next.
 pub async fn run(args: Args) -> Result<()> {
-    let data_dir = args.data_dir.clone();
-    let layout = Layout::new(&data_dir.unwrap_or_else(files::default_data_dir));
+    let layout = args.cluster.layout()?;
+    check_owner(&layout)?;
     // Checked before anything is created, so that nothing is left behind if nodes are not possible.
-    if will_have_nodes(&args, &layout)? {
-        super::agent::check_root()
-            .context("cannot start nodes (--nodes 0 starts only the control plane)")?;
-        docker::check(&docker::host()).await?;
+    let containers = args
+        .containers
+        .choose(&layout, will_have_nodes(&args, &layout)?)
+        .await?;
+    if containers.is_some() {
+        args.host.check_for_containers()?;
     }
     let lock = layout.lock()?;
     let mut progress = Progress::default();
     let is_new = !layout.has_cluster()?;
     let settings = if is_new {
-        new_settings(&args, &layout)?
+        new_settings(&args, &layout)
     } else {
-        existing_settings(&args, &layout)?
+        existing_settings(&args, &layout)
     };
-    settings.check_room()?;
-    host::check(&settings.host)?;
-    let pod_listen = pod_listen(&settings).await;
-    if let Some(address) = pod_listen
+    let settings = settings.and_then(|mut settings| {
+        let has_changed = settings.containers.is_some() && settings.containers != containers;
+        ensure_down_if(has_changed, &layout)?;
+        settings.containers = containers;
+        settings.check_room()?;
+        host::check(&settings.host).map(|()| settings)
+    });
+    let settings = settings.inspect_err(|_| {
+        // These only go if they are empty, as they are after a new cluster has been refused.
+        if args.cluster.data_dir.is_none() && std::fs::remove_dir(layout.dir()).is_ok() {
+            clusters::remove_empty_parent(&layout);
+        }
+    })?;
+    let pod_api = match settings.containers {
+        Some(_) => configs::pod_relay(&layout),
+        None => pod_listen(&settings).await,
+    };
+    if let Some(address) = pod_api.filter(|_| settings.containers.is_none())
         && is_down(&layout)
     {
         check_free(address)?;
     }
     progress.begin("certificates");
-    let authorities = configs::write(&layout, &settings, pod_listen)?;
-    progress.end(&format!("authority {}", &authorities.digest()?[..12]));
-    let mut started = Vec::new();
+    let authority = configs::write(&layout, &settings, pod_api)?;
+    progress.end(&format!("authority {}", &authority.digest()?[..12]));
+    let mut start = Start {
+        layout: &layout,
+        settings: &settings,
+        authority: &authority,
+        is_new,
+        progress,
+        started: Vec::new(),
+    };
     let mut end = pin!(shutdown_signal()?);
     let result = tokio::select! {
-        result = start(&layout, &settings, is_new, &mut progress, &mut started) => result,
+        result = start.run() => result,
         () = &mut end => Err(anyhow!("interrupted; the processes that were started have been stopped")),
     };
+    let Start {
+        mut progress,
+        started,
+        ..
+    } = start;
     if let Err(error) = result {
         progress.fail();
         println!("  logs: {}", layout.logs().display());
         // Logs and data are kept for troubleshooting, but the processes that this command has started are stopped.
-        for process in started {
+        for process in started.iter().rev() {
             process.stop().await?;
         }
         return Err(error);
@@ -123,7 +148,7 @@ pub async fn run(args: Args) -> Result<()> {
             "Some processes run a different build. Run `kontiki down`, then `kontiki up`, to restart them."
         );
     }
-    print_next_steps(&layout);
+    print_next_steps(&layout, &settings);
     if !args.detach {
         println!(
             "\nPress Ctrl-C to stop the cluster (or start it with --detach to leave it running)."
@@ -165,8 +190,13 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     configs::remove_unfinished(layout)?;
     let cluster_id = kontiki_pki::random_hex(8);
     let (servers, nodes) = (args.servers.unwrap_or(3), args.nodes.unwrap_or(1));
-    let port = args.port.unwrap_or(DEFAULT_PORT);
-    let used = UsedNetworks::read();
+    // Named clusters run next to others, so they leave the usual ports to the default one.
+    let is_named = clusters::name(layout).is_some_and(|name| name != clusters::DEFAULT);
+    let port = args.port.unwrap_or(if is_named { 0 } else { DEFAULT_PORT });
+    let mut used = UsedNetworks::read();
+    if args.cluster.data_dir.is_none() {
+        reserve_networks_of_other_clusters(args, &mut used);
+    }
     let networks = used.choose(args.cluster_cidr.as_deref(), args.service_cidr.as_deref())?;
     let has_ipv6 = networks.0.contains(',') || networks.1.contains(',');
     let mut settings = Settings::choose_ports(cluster_id, servers, nodes, port, networks)?;
@@ -189,6 +219,20 @@ fn new_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     }
     settings.host = args.host.apply_to(&settings.host);
     Ok(settings)
+}
+
+/// Another cluster has no routes while it is stopped, but must be able to start again. Networks that the user names are the
+/// user's choice.
+fn reserve_networks_of_other_clusters(args: &Args, used: &mut UsedNetworks) {
+    let others = clusters::all().into_iter();
+    for other in others.filter_map(|it| kontiki_config::load::<Settings>(&it.settings()).ok()) {
+        if args.cluster_cidr.is_none() {
+            used.add(&other.cluster_cidr);
+        }
+        if args.service_cidr.is_none() {
+            used.add(&other.service_cidr);
+        }
+    }
 }
 
 /// The settings of an existing cluster. The number of nodes can be increased, and what is stated about the host can change.
@@ -216,22 +260,30 @@ fn existing_settings(args: &Args, layout: &Layout) -> Result<Settings> {
     };
     if let Some(has) = difference {
         bail!(
-            "the cluster in {} has {has}; delete it with `kontiki down --purge` first, or choose another --data-dir",
-            layout.dir().display()
+            "the cluster in {} has {has}; delete it with `kontiki down --purge{}` first, or choose another --name or --data-dir",
+            layout.dir().display(),
+            clusters::flag(layout)
         );
     }
     settings.nodes = args.nodes.unwrap_or(nodes);
     let host = args.host.apply_to(&settings.host);
+    ensure_down_if(host != settings.host, layout)?;
     if is_down(layout) {
         settings.check_free()?;
-    } else if host != settings.host {
-        bail!(
-            "the cluster in {} runs with other settings; stop it with `kontiki down`, which keeps its data, and try again",
-            layout.dir().display()
-        );
     }
     settings.host = host;
     Ok(settings)
+}
+
+fn ensure_down_if(has_changed: bool, layout: &Layout) -> Result<()> {
+    if has_changed && !is_down(layout) {
+        bail!(
+            "the cluster in {} runs with other settings; stop it with `kontiki down{}`, which keeps its data, and try again",
+            layout.dir().display(),
+            clusters::flag(layout)
+        );
+    }
+    Ok(())
 }
 
 /// `down --purge` deletes the whole directory, so it must not contain anything else.
@@ -253,122 +305,27 @@ fn is_down(layout: &Layout) -> bool {
         .all(|process| process.pid().is_none())
 }
 
-async fn start(
-    layout: &Layout,
-    settings: &Settings,
-    is_new: bool,
-    progress: &mut Progress,
-    started: &mut Vec<Process>,
-) -> Result<()> {
-    progress.begin("control plane");
-    let now = time::rfc3339(SystemClock::shared().unix_ms());
-    let mut processes = Vec::new();
-    for idx in 1..=settings.servers {
-        let server = Process::new(layout, &Settings::server_name(idx));
-        if server.ensure("server")? {
-            started.push(server.clone());
-        }
-        processes.push(server);
+fn print_next_steps(layout: &Layout, settings: &Settings) {
+    let delivery = kubeconfigs::deliver(layout);
+    if let Some((context, file)) = &delivery.shared {
+        println!("Added the context {context} to {}.", file.display());
     }
-    // Agents can start right away, because they retry until a replica accepts them.
-    let mut nodes = Vec::new();
-    for idx in 1..=settings.nodes {
-        let agent = Process::new(layout, &Settings::node_name(idx));
-        let mut heartbeat_since = String::new();
-        if agent.ensure("agent")? {
-            started.push(agent.clone());
-            // The stored Node may still be Ready from the previous run, so wait for a new heartbeat.
-            heartbeat_since.clone_from(&now);
-        }
-        nodes.push((agent.name.clone(), heartbeat_since));
-        processes.push(agent);
+    if let Some(problem) = &delivery.problem {
+        eprintln!("note: {problem:#}");
     }
-    let client_config = kubeconfig::read(&layout.kubeconfig())?;
-    let client = ApiClient::new(&client_config)?;
-    wait_until(&processes, "the control plane", || async {
-        for (api, _) in &settings.server_ports {
-            let replica = ApiClient::new(&client_config.at(&loopback(*api).to_string())).ok()?;
-            if !is_found(&replica, "/readyz").await {
-                return None;
-            }
-        }
-        // Users of an existing cluster may have deleted the GatewayClass.
-        let has_class = !is_new || is_found(&client, GATEWAY_CLASS).await;
-        (has_class && is_found(&client, "/readyz").await).then_some(())
-    })
-    .await?;
-    progress.end(&format!("{} replicas ready", settings.servers));
-    if settings.nodes > 0 {
-        progress.begin("nodes");
-        wait_until(&processes, "the nodes", || async {
-            are_ready(&client, &nodes).await.ok()?.then_some(())
-        })
-        .await?;
-        progress.end(&format!("{} ready", settings.nodes));
+    if let (1.., (http, https)) = (settings.nodes, settings.ingress_ports)
+        && http != 80
+    {
+        println!("Ingresses answer at http://localhost:{http} and https://localhost:{https}.");
     }
-    Ok(())
-}
-
-async fn is_found(client: &ApiClient, path: &str) -> bool {
-    let response = client.get(path).await;
-    response.is_ok_and(|response| response.code == 200)
-}
-
-/// Whether all these nodes are ready, with a heartbeat after the time next to their name.
-async fn are_ready(client: &ApiClient, nodes: &[(String, String)]) -> Result<bool> {
-    for (name, since) in nodes {
-        // Nodes are read one by one, because lists do not include heartbeats.
-        let node = client.get(&format!("/api/v1/nodes/{name}")).await?;
-        if !is_ready(&node.json()?, since) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn is_ready(node: &Value, heartbeat_since: &str) -> bool {
-    // Times in the same format can be compared as strings.
-    true_condition(node, "Ready")
-        .is_some_and(|it| text(&it["lastHeartbeatTime"]) >= heartbeat_since)
-}
-
-/// Polls until `check` succeeds. Fails if a process exits or the timeout expires.
-async fn wait_until<F>(processes: &[Process], what: &str, check: impl Fn() -> F) -> Result<()>
-where
-    F: Future<Output = Option<()>>,
-{
-    let deadline = tokio::time::Instant::now() + READY_TIMEOUT;
-    while timeout(CHECK_TIMEOUT, check()).await != Ok(Some(())) {
-        process::reap();
-        for process in processes {
-            process.check_running()?;
-        }
-        if tokio::time::Instant::now() > deadline {
-            let seconds = READY_TIMEOUT.as_secs();
-            bail!("{what} did not become ready in {seconds} s; see the logs");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
-fn print_next_steps(layout: &Layout) {
-    // A user who has set `KUBECONFIG` does not use `~/.kube/config`, so it is left unchanged.
-    let has_own_config = std::env::var_os("KUBECONFIG").is_some_and(|paths| !paths.is_empty());
-    let added = layout.shared_kubeconfig().filter(|file| {
-        !has_own_config && kubeconfig::shared::add(file, &layout.kubeconfig()).unwrap_or(false)
-    });
-    if let Some(file) = added {
-        println!("Added the context kontiki to {}.", file.display());
-    }
-    println!("\n  export KUBECONFIG={}", layout.kubeconfig().display());
+    println!("\n  export KUBECONFIG={}", delivery.own.display());
     println!("  kubectl get nodes");
     println!("  kontiki status");
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use kontiki_io::files;
 
     use super::*;
 
@@ -404,18 +361,5 @@ mod tests {
         let settings = Settings::choose("c".to_owned(), 1, 0, 0).unwrap();
         kontiki_config::save(&layout.settings(), &settings).unwrap();
         assert_eq!([None, Some(1)].map(has_nodes), [false, true]);
-    }
-
-    #[test]
-    fn ready_condition_from_previous_run_does_not_count() {
-        let node = json!({"status": {"conditions": [
-            {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-12-22T12:00:00Z"}]}});
-        for (since, is_enough) in [
-            ("", true),
-            ("2026-12-22T12:00:00Z", true),
-            ("2026-12-22T12:00:01Z", false),
-        ] {
-            assert_eq!(is_ready(&node, since), is_enough, "{since}");
-        }
     }
 }

@@ -46,6 +46,23 @@ impl<T: FromStr> FromStr for OrAuto<T> {
 }
 
 impl HostArgs {
+    /// Fails for the flags that name addresses of this machine, which nodes in containers do not have.
+    pub fn check_for_containers(&self) -> Result<()> {
+        fn is_set<T>(flag: &Option<OrAuto<T>>) -> bool {
+            matches!(flag, Some(OrAuto(Some(_))))
+        }
+        let flags = [
+            ("node-address", is_set(&self.node_address)),
+            ("node-ipv6-address", is_set(&self.node_ipv6_address)),
+            ("node-interface", is_set(&self.node_interface)),
+            ("pod-api-address", is_set(&self.pod_api_address)),
+        ];
+        if let Some((flag, _)) = flags.iter().find(|(_, is_set)| *is_set) {
+            bail!("cannot use --{flag}: nodes in containers have a network of their own");
+        }
+        Ok(())
+    }
+
     /// The remembered settings with the changes that the flags ask for.
     pub fn apply_to(&self, old: &HostSettings) -> HostSettings {
         fn merge<T: Clone>(flag: &Option<OrAuto<T>>, old: &Option<T>) -> Option<T> {

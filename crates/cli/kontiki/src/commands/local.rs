@@ -1,0 +1,167 @@
+//! What the commands for local clusters share, and `kontiki local`, the hidden helper processes of nodes in containers.
+
+use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail};
+use clap::Parser as _;
+use kontiki_local::clusters;
+use kontiki_local::containers::inside::{self, Placement};
+use kontiki_local::containers::{Containers, NodeTask};
+use kontiki_local::layout::Layout;
+use kontiki_server::process::shutdown_signal;
+
+use super::{agent, block_on};
+use crate::daemon;
+
+/// The flags that select a local cluster.
+#[derive(Debug, Default, clap::Args)]
+pub struct ClusterArgs {
+    /// Name of the cluster, for several on this machine [default: default]
+    #[arg(long, conflicts_with = "data_dir")]
+    pub name: Option<String>,
+    /// Directory of the cluster [default: ~/.kontiki, or ~/.kontiki-clusters/NAME]
+    #[arg(long)]
+    pub data_dir: Option<PathBuf>,
+}
+
+impl ClusterArgs {
+    pub fn layout(&self) -> Result<Layout> {
+        match &self.data_dir {
+            Some(dir) => Ok(Layout::new(dir)),
+            None => clusters::named(self.name.as_deref().unwrap_or(clusters::DEFAULT)),
+        }
+    }
+}
+
+/// Fails if the cluster is another user's, who could not use the files that this process would write.
+pub fn check_owner(layout: &Layout) -> Result<()> {
+    let owner = layout.settings().metadata().ok().map(|it| it.uid());
+    if let Some(owner) = owner.filter(|it| *it != 0 && *it != nix::unistd::geteuid().as_raw()) {
+        let dir = layout.dir().display();
+        bail!("the cluster in {dir} belongs to user {owner}; run this as that user, without sudo");
+    }
+    Ok(())
+}
+
+#[derive(Debug, clap::Subcommand)]
+pub enum Helper {
+    /// On this machine: run a node's container, and print its log
+    Node {
+        #[arg(long)]
+        config: PathBuf,
+        #[arg(long)]
+        cleanup: bool,
+        #[arg(long, requires = "cleanup")]
+        purge: bool,
+    },
+    /// On this machine: connect it with the nodes' network
+    Relay {
+        /// The cluster's settings
+        #[arg(long)]
+        config: PathBuf,
+    },
+    /// In a container: run the agent
+    Agent { placement: String },
+    /// In a container: hold the nodes' network
+    Idle,
+    /// In a container: open the API's ports, and pass their connections to the relay
+    OfferApi {
+        pod_api: SocketAddr,
+        ports: Vec<u16>,
+    },
+    /// In a container: let the relay connect to the nodes' ports
+    ServePorts,
+    /// In a container: pass a published port's connections to the nodes
+    Forward { to: SocketAddr },
+}
+
+pub fn run(helper: Helper) -> Result<()> {
+    match helper {
+        Helper::Node {
+            config,
+            cleanup,
+            purge,
+        } => {
+            let task = match (cleanup, purge) {
+                (false, _) => NodeTask::Run,
+                (true, false) => NodeTask::Cleanup,
+                (true, true) => NodeTask::Purge,
+            };
+            block_on(node(&config, task))
+        }
+        Helper::Relay { config } => until_stopped(relay(&config)),
+        Helper::Agent { placement } => {
+            let placement = serde_json::from_str(&placement).context("invalid placement")?;
+            // This comes before the executor, whose threads inherit the namespace.
+            let _files = inside::enter_engine_file_system()?;
+            block_on(run_agent(placement))
+        }
+        Helper::Idle => until_stopped(std::future::pending()),
+        Helper::OfferApi { pod_api, ports } => until_stopped(inside::offer_api(pod_api, &ports)),
+        Helper::ServePorts => until_stopped(inside::serve_ports()),
+        Helper::Forward { to } => until_stopped(inside::forward(to)),
+    }
+}
+
+/// Runs `work` until it ends or the process gets SIGTERM, which the first process of a container would otherwise ignore.
+fn until_stopped(work: impl Future<Output = Result<()>>) -> Result<()> {
+    // These processes only copy bytes, and there are several of them.
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    runtime.block_on(async {
+        daemon::init()?;
+        tokio::select! {
+            result = work => result,
+            () = shutdown_signal()? => Ok(()),
+        }
+    })
+}
+
+/// The containers of the cluster in a directory.
+fn containers(dir: Option<&Path>) -> Result<Containers> {
+    let layout = Layout::new(dir.context("the config file is not that of a local cluster")?);
+    let settings = kontiki_config::load(&layout.settings())?;
+    Containers::of(&settings).context("the nodes of this cluster do not run in containers")
+}
+
+async fn node(config: &Path, task: NodeTask) -> Result<()> {
+    daemon::init()?;
+    let containers = containers(config.ancestors().nth(2))?;
+    let (config, stop) = (kontiki_config::load(config)?, shutdown_signal()?);
+    match containers.run_node(config, task, stop).await? {
+        0 => Ok(()),
+        // The agent's own message stays the last line of the log.
+        1 => std::process::exit(1),
+        code => bail!("the node's container ended with code {code}"),
+    }
+}
+
+async fn relay(settings: &Path) -> Result<()> {
+    let writer = || kontiki_io::output::LogWriter;
+    kontiki_telemetry::start(
+        "kontiki-relay",
+        &kontiki_config::host_name(),
+        "info",
+        writer,
+    )?;
+    containers(settings.parent())?.relay().await;
+    Ok(())
+}
+
+async fn run_agent(placement: Placement) -> Result<()> {
+    #[derive(clap::Parser)]
+    struct Command {
+        #[command(flatten)]
+        args: agent::Args,
+    }
+    let docker_host = placement.apply().await?;
+    let config = placement.config.to_string_lossy();
+    let words = ["agent", "--config", &config, "--docker-host", &docker_host];
+    let words = words
+        .into_iter()
+        .chain(placement.flags.iter().map(String::as_str));
+    agent::run(Command::try_parse_from(words)?.args).await
+}

@@ -1,0 +1,186 @@
+//! Decides whether the nodes of a local cluster run in containers, and which folders they get.
+
+use std::path::{Component, Path};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_local::containers::image;
+use kontiki_local::layout::Layout;
+use kontiki_local::settings::{ContainerSettings, Folder, Settings};
+use kontiki_local::{clusters, docker};
+
+use crate::commands::agent::check_root;
+
+#[derive(Debug, Default, clap::Args)]
+pub struct ContainerArgs {
+    /// Run the nodes in containers, as for users other than root; cannot be changed later
+    #[arg(long)]
+    containers: bool,
+    /// Offer a folder to pods as the hostPath PATH, by default its own path; repeatable, and implies --containers. Remembered
+    /// until it is given again; `none` for no folders
+    #[arg(long = "mount", value_name = "FOLDER[:PATH]")]
+    mounts: Vec<String>,
+}
+
+impl ContainerArgs {
+    /// The settings if the nodes are to run in containers. Fails if this machine cannot run the nodes.
+    pub async fn choose(
+        &self,
+        layout: &Layout,
+        has_nodes: bool,
+    ) -> Result<Option<ContainerSettings>> {
+        let old: Option<Settings> = match layout.has_cluster() {
+            Ok(false) => None,
+            found => found.and_then(|_| kontiki_config::load(&layout.settings()).map(Some))?,
+        };
+        let is_root = nix::unistd::geteuid().is_root();
+        let chosen = self.settings(old.as_ref(), has_nodes, is_root);
+        let chosen = chosen
+            .with_context(|| format!("cannot start the cluster in {}", layout.dir().display()))?;
+        if !has_nodes {
+            return Ok(chosen);
+        }
+        let advice = "cannot start nodes (--nodes 0 starts only the control plane)";
+        let Some(containers) = chosen else {
+            check_root().context(advice)?;
+            docker::check(&docker::host()).await?;
+            return Ok(None);
+        };
+        docker::check(&containers.docker_host)
+            .await
+            .context(advice)?;
+        image::find_nft().context(advice)?;
+        for Folder { source, .. } in &containers.mounts {
+            ensure!(
+                Path::new(source).exists(),
+                "the mounted folder {source} no longer exists; restore it, or run `kontiki up{} --mount none`",
+                clusters::flag(layout)
+            );
+        }
+        Ok(Some(containers))
+    }
+
+    fn settings(
+        &self,
+        old: Option<&Settings>,
+        has_nodes: bool,
+        is_root: bool,
+    ) -> Result<Option<ContainerSettings>> {
+        let mounts = self.folders()?;
+        let is_asked_for = self.containers || mounts.as_ref().is_some_and(|it| !it.is_empty());
+        let mut settings = match old.and_then(|old| old.containers.clone()) {
+            Some(settings) => settings,
+            // The nodes' data cannot move into a volume.
+            None if old.is_some_and(|old| old.nodes > 0) => {
+                ensure!(
+                    !is_asked_for,
+                    "its nodes do not run in containers, and their pods can use any path of this machine; \
+                     leave out --containers and --mount, or create another cluster with --name"
+                );
+                return Ok(None);
+            }
+            None if is_asked_for || (has_nodes && !is_root) => ContainerSettings {
+                docker_host: docker::host(),
+                mounts: Vec::new(),
+            },
+            None => return Ok(None),
+        };
+        settings.mounts = mounts.unwrap_or(settings.mounts);
+        Ok(Some(settings))
+    }
+
+    /// `None` without `--mount`.
+    fn folders(&self) -> Result<Option<Vec<Folder>>> {
+        if self.mounts.is_empty() {
+            return Ok(None);
+        }
+        let mut folders: Vec<Folder> = Vec::new();
+        for text in self.mounts.iter().filter(|_| self.mounts != ["none"]) {
+            let folder = parse_folder(text).with_context(|| format!("invalid --mount {text:?}"))?;
+            if folders
+                .iter()
+                .any(|it| Path::new(&it.target) == Path::new(&folder.target))
+            {
+                bail!("--mount names {} twice", folder.target);
+            }
+            folders.push(folder);
+        }
+        Ok(Some(folders))
+    }
+}
+
+fn parse_folder(text: &str) -> Result<Folder> {
+    let (source, target) = match text.rsplit_once(':') {
+        Some((source, target)) if !Path::new(text).exists() => (source, Some(Path::new(target))),
+        _ => (text, None),
+    };
+    let real = Path::new(source).canonicalize();
+    let real = real.with_context(|| format!("cannot find {source:?}"))?;
+    let absolute = std::path::absolute(source)?;
+    let is_plain = |path: &Path| path.components().all(|it| it != Component::ParentDir);
+    let target = target.unwrap_or(if is_plain(&absolute) {
+        &absolute
+    } else {
+        &real
+    });
+    ensure!(
+        target.is_absolute() && is_plain(target) && target.parent().is_some(),
+        "the path for pods must be absolute, without `..`, and not /"
+    );
+    let utf8 = |path: &Path| {
+        path.to_str()
+            .map(String::from)
+            .context("the path is not UTF-8")
+    };
+    Ok(Folder {
+        source: utf8(&real)?,
+        target: utf8(target)?,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(containers: bool, mounts: &[&str]) -> ContainerArgs {
+        let mounts = mounts.iter().map(|it| (*it).to_owned()).collect();
+        ContainerArgs { containers, mounts }
+    }
+
+    #[test]
+    fn users_get_containers_and_a_cluster_keeps_its_kind_of_nodes() {
+        let is_chosen = |args: ContainerArgs, old: Option<&Settings>, is_root| {
+            let chosen = args.settings(old, true, is_root);
+            chosen.ok().map(|it| it.is_some())
+        };
+        assert_eq!(is_chosen(args(false, &[]), None, false), Some(true));
+        assert_eq!(is_chosen(args(false, &[]), None, true), Some(false));
+        assert_eq!(is_chosen(args(true, &[]), None, true), Some(true));
+        let mut old = Settings::choose("c".into(), 1, 1, 0).unwrap();
+        assert_eq!(is_chosen(args(true, &[]), Some(&old), true), None);
+        old.nodes = 0;
+        assert_eq!(is_chosen(args(false, &[]), Some(&old), false), Some(true));
+
+        let with = |mounts: &[&str], old: &Settings| {
+            args(false, mounts).settings(Some(old), true, true).unwrap()
+        };
+        old.containers = with(&["/usr:/src"], &old);
+        assert_eq!(with(&[], &old).unwrap().mounts[0].target, "/src");
+        assert_eq!(with(&["none"], &old).unwrap().mounts, []);
+    }
+
+    #[test]
+    fn unusable_mounts_are_refused() {
+        assert_eq!(parse_folder("/usr").unwrap().target, "/usr");
+        for mounts in [
+            &["/nonexistent"][..],
+            &["/usr:src"],
+            &["/usr:/"],
+            &["/usr:/a/../b"],
+            &["/usr:/a:ro"],
+            &["/usr:/a", "/etc:/a/"],
+            &[""],
+        ] {
+            assert!(args(false, mounts).folders().is_err(), "{mounts:?}");
+        }
+    }
+}

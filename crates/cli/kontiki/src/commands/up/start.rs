@@ -1,0 +1,357 @@
+//! Starts the processes of a local cluster that do not run, and waits until it is ready.
+//!
+//! The cluster may have changed since it was created: replicas may have been removed or left behind by a recovery, and nodes
+//! deleted or revoked. So the settings say what could run, and the cluster decides what does.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use kontiki_apimachinery::time;
+use kontiki_apiserver::authn::revocation::NODE_PREFIX;
+use kontiki_base::clock::SystemClock;
+use kontiki_client::api::ApiClient;
+use kontiki_client::config::ClientConfig;
+use kontiki_client::json::{text, true_condition};
+use kontiki_client::{grpc, kubeconfig};
+use kontiki_io::output::Progress;
+use kontiki_local::containers::Containers;
+use kontiki_local::layout::Layout;
+use kontiki_local::process::{self, Process, RELAY};
+use kontiki_local::settings::{Settings, loopback};
+use kontiki_local::{clusters, configs};
+use kontiki_pki::Authority;
+use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
+use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse, ListRevocationsRequest};
+use kontiki_server::{IDENTITY, Identity, generation};
+use serde_json::Value;
+use tokio::time::{Instant, timeout};
+
+use crate::commands::down;
+
+const READY_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+/// Timeout of one readiness check. A replica that waits for its peers accepts connections but does not respond.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the others get to form a cluster after a replica has exited, which is harmless if it is no longer a member.
+const EXIT_GRACE: Duration = Duration::from_secs(10);
+/// The last object that controllers create in a new cluster, because its CRD has to be established first.
+const GATEWAY_CLASS: &str = "/apis/gateway.networking.k8s.io/v1/gatewayclasses/kontiki";
+
+pub struct Start<'a> {
+    pub layout: &'a Layout,
+    pub settings: &'a Settings,
+    pub authority: &'a Authority,
+    pub is_new: bool,
+    pub progress: Progress,
+    /// The processes that did not run before.
+    pub started: Vec<Process>,
+}
+
+struct Replica {
+    id: u64,
+    process: Process,
+    client: ClientConfig,
+}
+
+impl Start<'_> {
+    pub async fn run(&mut self) -> Result<()> {
+        let has_nodes = self.settings.nodes > 0;
+        let mut processes = Vec::new();
+        if let Some(containers) = Containers::of(self.settings).filter(|_| has_nodes) {
+            processes.push(self.node_network(&containers).await?);
+        }
+        let client = kubeconfig::read(&self.layout.kubeconfig())?;
+        processes.extend(self.control_plane(&client).await?);
+        if has_nodes {
+            self.nodes(&client, processes).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the process was started.
+    fn ensure(&mut self, process: &Process, subcommand: &str) -> Result<bool> {
+        let is_started = process.ensure(subcommand)?;
+        if is_started {
+            self.started.push(process.clone());
+        }
+        Ok(is_started)
+    }
+
+    /// Prepares the engine for nodes in containers, and returns the relay.
+    async fn node_network(&mut self, containers: &Containers) -> Result<Process> {
+        let layout = self.layout;
+        self.progress.begin("node image");
+        let image = containers.ensure_image().await?;
+        self.progress.end("ready");
+        self.progress.begin("node network");
+        let address = match containers.address().await? {
+            Some(address) => address,
+            None => {
+                // After a restart of the engine or the machine, what is left of the nodes belongs to a network that has gone.
+                if containers.has_containers().await? {
+                    down::stop_all(layout, Process::is_node).await?;
+                    down::remove_containers(layout, false).await?;
+                }
+                containers.start_network(&image).await?
+            }
+        };
+        let pod_api = Some(SocketAddr::from((address, self.settings.port)));
+        if configs::pod_relay(layout) != pod_api {
+            down::stop_all(layout, Process::is_server).await?;
+            configs::write(layout, self.settings, pod_api)?;
+        }
+        let relay = Process::new(layout, RELAY);
+        self.ensure(&relay, "local relay")?;
+        self.progress.end(&address.to_string());
+        Ok(relay)
+    }
+
+    /// Returns the processes of the replicas that are members.
+    async fn control_plane(&mut self, client: &ClientConfig) -> Result<Vec<Process>> {
+        self.progress.begin("control plane");
+        let all = (1..)
+            .zip(&self.settings.server_ports)
+            .map(|(idx, (api, _))| Replica {
+                id: u64::from(idx),
+                process: Process::new(self.layout, &Settings::server_name(idx)),
+                client: client.at(&loopback(*api).to_string()),
+            });
+        let mut replicas: Vec<Replica> = all.collect();
+        // Replicas from before a recovery or a restore could form a second cluster at the same port.
+        let current = newest_generation(self.layout, self.settings.servers);
+        self.keep(
+            &mut replicas,
+            &current,
+            "has the data from before a recovery or restore",
+        )
+        .await?;
+        for replica in &replicas {
+            self.ensure(&replica.process, "server")?;
+        }
+        let members = self.members(&replicas).await?;
+        self.keep(&mut replicas, &members, "was removed from the cluster")
+            .await?;
+
+        let processes: Vec<Process> = replicas.iter().map(|it| it.process.clone()).collect();
+        let (shared, is_new) = (ApiClient::new(client)?, self.is_new);
+        wait_until(&processes, "the control plane", || async {
+            for replica in &replicas {
+                if !is_found(&ApiClient::new(&replica.client).ok()?, "/readyz").await {
+                    return None;
+                }
+            }
+            // Users of an existing cluster may have deleted the GatewayClass.
+            let has_class = !is_new || is_found(&shared, GATEWAY_CLASS).await;
+            (has_class && is_found(&shared, "/readyz").await).then_some(())
+        })
+        .await?;
+        self.progress
+            .end(&format!("{} replicas ready", replicas.len()));
+        Ok(processes)
+    }
+
+    /// Stops and drops the replicas whose id is not among `ids`. Their data stays.
+    async fn keep(
+        &mut self,
+        replicas: &mut Vec<Replica>,
+        ids: &BTreeSet<u64>,
+        reason: &str,
+    ) -> Result<()> {
+        for Replica { process, .. } in replicas.extract_if(.., |it| !ids.contains(&it.id)) {
+            process.stop().await?;
+            self.progress
+                .note(&format!("{} {reason}, and stays stopped", process.name));
+        }
+        Ok(())
+    }
+
+    /// The ids of the members, from the first replica that serves.
+    async fn members(&self, replicas: &[Replica]) -> Result<BTreeSet<u64>> {
+        let begun = Instant::now();
+        loop {
+            let asking = replicas
+                .iter()
+                .map(|it| Box::pin(status_if_ready(&it.client)));
+            if let Ok(Ok((status, _))) =
+                timeout(CHECK_TIMEOUT, futures::future::select_ok(asking)).await
+            {
+                return Ok(status.members.iter().map(|member| member.id).collect());
+            }
+            process::reap();
+            let mut exits: Vec<_> = replicas
+                .iter()
+                .filter_map(|it| it.process.check_running().err())
+                .collect();
+            let is_hopeless =
+                self.is_new || exits.len() == replicas.len() || begun.elapsed() > EXIT_GRACE;
+            if is_hopeless && !exits.is_empty() {
+                return Err(exits.remove(0));
+            }
+            if begun.elapsed() > READY_TIMEOUT {
+                bail!(
+                    "the control plane did not become ready in {} s; start the replicas that you have added yourself, \
+                     or see `kontiki logs{}`",
+                    READY_TIMEOUT.as_secs(),
+                    clusters::flag(self.layout)
+                );
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn nodes(&mut self, config: &ClientConfig, mut processes: Vec<Process>) -> Result<()> {
+        self.progress.begin("nodes");
+        let client = ApiClient::new(config)?;
+        let (revoked, revision) = wait_until(&processes, "the control plane", || async {
+            revocations(config).await.ok()
+        })
+        .await?;
+        let subcommand = self
+            .settings
+            .containers
+            .as_ref()
+            .map_or("agent", |_| "local node");
+        let mut nodes = Vec::new();
+        for name in (1..=self.settings.nodes).map(Settings::node_name) {
+            let agent = Process::new(self.layout, &name);
+            if revoked.contains(&format!("{NODE_PREFIX}{name}")) {
+                agent.stop().await?;
+                configs::reissue_node(self.layout, self.authority, &name, revision)?;
+            }
+            // An agent only registers its node when it connects.
+            let node = client.get(&format!("/api/v1/nodes/{name}")).await;
+            if node.is_ok_and(|response| response.code == 404) {
+                agent.stop().await?;
+            }
+            // The stored Node may still be Ready from the previous run, so wait for a new heartbeat.
+            let now = time::rfc3339(SystemClock::shared().unix_ms());
+            let is_started = self.ensure(&agent, subcommand)?;
+            nodes.push((name, if is_started { now } else { String::new() }));
+            processes.push(agent);
+        }
+        wait_until(&processes, "the nodes", || async {
+            are_ready(&client, &nodes).await.ok()?.then_some(())
+        })
+        .await?;
+        self.progress.end(&format!("{} ready", self.settings.nodes));
+        Ok(())
+    }
+}
+
+/// The ids of the replicas whose data is from the latest recovery or restore, or of all if there was none.
+fn newest_generation(layout: &Layout, n_servers: u32) -> BTreeSet<u64> {
+    let of = |idx: &u32| {
+        let path = layout.data(&Settings::server_name(*idx)).join(IDENTITY);
+        kontiki_config::load(&path).map_or(0, |it: Identity| generation(&it.cluster_id))
+    };
+    let newest = (1..=n_servers).map(|idx| of(&idx)).max();
+    (1..=n_servers)
+        .filter(|idx| Some(of(idx)) == newest)
+        .map(u64::from)
+        .collect()
+}
+
+async fn status_if_ready(config: &ClientConfig) -> Result<GetStatusResponse> {
+    if !is_found(&ApiClient::new(config)?, "/readyz").await {
+        bail!("the replica is not ready");
+    }
+    grpc::call(grpc::cluster(config).await?.get_status(GetStatusRequest {})).await
+}
+
+/// The names whose certificates have been revoked, and a revision after all these revocations.
+async fn revocations(config: &ClientConfig) -> Result<(BTreeSet<String>, u64)> {
+    let mut service = grpc::connect(config, RevocationServiceClient::with_origin).await?;
+    let listed = match service.list_revocations(ListRevocationsRequest {}).await {
+        Ok(response) => response.into_inner().revocations,
+        // Replicas of an older version may still run.
+        Err(status) if status.code() == tonic::Code::Unimplemented => Vec::new(),
+        Err(status) => return Err(grpc::status_error(status)),
+    };
+    let names = listed.into_iter().map(|it| it.name).collect();
+    Ok((names, status_if_ready(config).await?.revision))
+}
+
+async fn is_found(client: &ApiClient, path: &str) -> bool {
+    let response = client.get(path).await;
+    response.is_ok_and(|response| response.code == 200)
+}
+
+/// Whether all these nodes are ready, with a heartbeat after the time next to their name.
+async fn are_ready(client: &ApiClient, nodes: &[(String, String)]) -> Result<bool> {
+    for (name, since) in nodes {
+        // Nodes are read one by one, because lists do not include heartbeats.
+        let node = client.get(&format!("/api/v1/nodes/{name}")).await?;
+        if !is_ready(&node.json()?, since) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+fn is_ready(node: &Value, heartbeat_since: &str) -> bool {
+    // Times in the same format can be compared as strings.
+    true_condition(node, "Ready")
+        .is_some_and(|it| text(&it["lastHeartbeatTime"]) >= heartbeat_since)
+}
+
+/// Polls until `check` succeeds. Fails if a process exits or the timeout expires.
+async fn wait_until<T, F>(processes: &[Process], what: &str, check: impl Fn() -> F) -> Result<T>
+where
+    F: Future<Output = Option<T>>,
+{
+    let deadline = Instant::now() + READY_TIMEOUT;
+    loop {
+        if let Ok(Some(found)) = timeout(CHECK_TIMEOUT, check()).await {
+            return Ok(found);
+        }
+        process::reap();
+        for process in processes {
+            process.check_running()?;
+        }
+        if Instant::now() > deadline {
+            let seconds = READY_TIMEOUT.as_secs();
+            bail!("{what} did not become ready in {seconds} s; see the logs");
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn only_replicas_of_the_latest_recovery_start() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(dir.path());
+        assert_eq!(newest_generation(&layout, 3), [1, 2, 3].into());
+        for (idx, cluster_id) in [(1, "c+5-0a"), (2, "c+7-0b")] {
+            let data = layout.data(&Settings::server_name(idx));
+            std::fs::create_dir_all(&data).unwrap();
+            let identity = Identity {
+                cluster_id: cluster_id.into(),
+                replica_id: idx.into(),
+                joined: false,
+            };
+            kontiki_config::save(&data.join(IDENTITY), &identity).unwrap();
+        }
+        assert_eq!(newest_generation(&layout, 3), [2].into());
+    }
+
+    #[test]
+    fn ready_condition_from_previous_run_does_not_count() {
+        let node = json!({"status": {"conditions": [
+            {"type": "Ready", "status": "True", "lastHeartbeatTime": "2026-12-22T12:00:00Z"}]}});
+        for (since, is_enough) in [
+            ("", true),
+            ("2026-12-22T12:00:00Z", true),
+            ("2026-12-22T12:00:01Z", false),
+        ] {
+            assert_eq!(is_ready(&node, since), is_enough, "{since}");
+        }
+    }
+}

@@ -1,0 +1,171 @@
+//! Nodes in containers, for users who may use Docker but are not root.
+//!
+//! Pods run next to their node's container on the same engine, so they see its images. One idle container holds a network
+//! namespace that all nodes of the cluster share, as nodes without containers share the machine's. The nodes' data is in a volume.
+//! The replicas remain processes of the user, and `relay` connects both sides. All of this goes through the engine's API, because
+//! the engine may run in a virtual machine.
+
+pub mod image;
+pub mod inside;
+mod listeners;
+mod node;
+mod relay;
+mod tunnel;
+
+use std::collections::HashMap;
+use std::net::Ipv4Addr;
+
+use anyhow::{Context as _, Result};
+use kontiki_runtime::docker::{Docker, SystemContainer};
+use kontiki_runtime::{Runtime as _, labels};
+
+use self::image::NodeImage;
+pub use self::node::NodeTask;
+use crate::settings::{ContainerSettings, Settings};
+
+/// The label of everything that is created here. Its value is the cluster's id.
+const LABEL: &str = "kontiki.local-cluster";
+
+/// What a local cluster has in the engine.
+pub struct Containers {
+    engine: Docker,
+    settings: Settings,
+    own: ContainerSettings,
+}
+
+impl Containers {
+    /// `None` if the cluster's nodes do not run in containers.
+    pub fn of(settings: &Settings) -> Option<Self> {
+        let own = settings.containers.clone()?;
+        Some(Self {
+            engine: Docker::new(&own.docker_host),
+            settings: settings.clone(),
+            own,
+        })
+    }
+
+    pub fn docker_host(&self) -> &str {
+        &self.own.docker_host
+    }
+
+    /// The name of the network and of the volume, and the prefix of the containers' names.
+    fn name(&self) -> String {
+        format!("kontiki-{}", self.settings.cluster_id)
+    }
+
+    /// The container that holds the nodes' network namespace. Agents can be restarted without harm to it.
+    fn holder(&self) -> String {
+        format!("{}-network", self.name())
+    }
+
+    fn labels(&self) -> HashMap<String, String> {
+        [(LABEL.to_owned(), self.settings.cluster_id.clone())].into()
+    }
+
+    /// Builds the image for this binary unless the engine has it, and returns its reference.
+    pub async fn ensure_image(&self) -> Result<String> {
+        let image = NodeImage::find(&self.settings.cluster_id).await?;
+        let reference = image.reference();
+        if self.engine.image(&reference).await?.is_none() {
+            let imported = image.import(&self.engine).await;
+            imported.context("failed to build the image of the nodes")?;
+            self.remove_images(Some(&reference)).await?;
+        }
+        Ok(reference)
+    }
+
+    /// Removes the cluster's images, except for `kept` and those that a container uses.
+    async fn remove_images(&self, kept: Option<&str>) -> Result<()> {
+        let prefix = image::prefix(&self.settings.cluster_id);
+        let images = self.engine.images().await?;
+        let tags = images.into_iter().flat_map(|image| image.tags);
+        for tag in tags.filter(|tag| tag.starts_with(&prefix) && Some(tag.as_str()) != kept) {
+            self.engine.remove_image(&tag).await?;
+        }
+        Ok(())
+    }
+
+    /// A container that runs `kontiki local ARGUMENTS` in the cluster's network.
+    fn container(&self, name: String, image: &str, arguments: &[&str]) -> SystemContainer {
+        SystemContainer {
+            name,
+            image: image.to_owned(),
+            command: command(arguments),
+            env: vec![image::library_path()],
+            labels: self.labels(),
+            network: self.name(),
+            ..SystemContainer::default()
+        }
+    }
+
+    /// The address of the nodes in the cluster's network; `None` unless that is up.
+    pub async fn address(&self) -> Result<Option<Ipv4Addr>> {
+        Ok(self.engine.address(&self.holder()).await?)
+    }
+
+    /// Creates the nodes' network, and returns their address.
+    pub async fn start_network(&self, image: &str) -> Result<Ipv4Addr> {
+        let network = self
+            .engine
+            .ensure_network(&self.name(), self.labels())
+            .await;
+        network.context("failed to create a Docker network")?;
+        let mut holder = self.container(self.holder(), image, &["idle"]);
+        // While a container uses the volume, `docker volume prune` leaves it alone.
+        holder.mounts.push(self.data_mount());
+        if self.settings.cluster_cidr.contains(',') {
+            let setting = "net.ipv6.conf.all.disable_ipv6";
+            holder.sysctls.insert(setting.into(), "0".into());
+        }
+        self.engine
+            .ensure_volume(&self.name(), self.labels())
+            .await?;
+        let started = self.replace(&holder).await;
+        started.context("failed to start the container of the nodes' network")?;
+        let address = self.address().await?;
+        address
+            .with_context(|| format!("the container has ended; see `docker logs {}`", holder.name))
+    }
+
+    /// Starts a container in place of any other of its name.
+    async fn replace(&self, container: &SystemContainer) -> kontiki_runtime::Result<()> {
+        self.engine.remove(&container.name).await?;
+        self.engine.create_system(container).await?;
+        self.engine.start(&container.name).await
+    }
+
+    /// Whether any of the cluster's own containers exists, running or not.
+    pub async fn has_containers(&self) -> Result<bool> {
+        let selector = vec![(LABEL, self.settings.cluster_id.clone())];
+        Ok(!self.engine.list(selector).await?.is_empty())
+    }
+
+    /// Whether the volume with the nodes' data exists.
+    pub async fn has_data(&self) -> Result<bool> {
+        Ok(self.engine.has_volume(&self.name()).await?)
+    }
+
+    /// Removes the containers and the network, and with `purge` also the volume and the image.
+    ///
+    /// The nodes must have been cleaned up: while their mounts exist, the volume contains folders that are not the cluster's.
+    pub async fn remove(&self, purge: bool) -> Result<()> {
+        // Pods are only left if their node's data has been deleted.
+        for label in [labels::CLUSTER, LABEL] {
+            let selector = vec![(label, self.settings.cluster_id.clone())];
+            for container in self.engine.list(selector).await? {
+                self.engine.remove(&container.id).await?;
+            }
+        }
+        self.engine.remove_network(&self.name()).await?;
+        if purge {
+            self.engine.remove_volume(&self.name()).await?;
+            self.remove_images(None).await?;
+        }
+        Ok(())
+    }
+}
+
+fn command(arguments: &[&str]) -> Vec<String> {
+    let words = [&[image::PROGRAM, "local"], arguments].concat();
+    words.into_iter().map(String::from).collect()
+}

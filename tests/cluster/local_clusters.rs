@@ -1,0 +1,114 @@
+//! Named local clusters, `list` and `logs`, and `up` after the commands that change a cluster's members.
+
+use std::path::PathBuf;
+use std::process::{Command, Output};
+
+use kontiki_tests::{Kubectl, LocalCluster, kontiki_binary};
+use serde_json::Value;
+use tempfile::TempDir;
+
+const NAMES: [&str; 2] = ["one", "two"];
+
+/// A home directory, whose clusters are deleted on drop.
+struct Home(TempDir);
+
+impl Home {
+    fn output(&self, line: &str) -> Output {
+        let mut command = Command::new(kontiki_binary());
+        command.args(line.split(' ')).env("HOME", self.0.path());
+        command.env_remove("KUBECONFIG").env_remove("SUDO_UID");
+        command.output().unwrap()
+    }
+
+    fn run(&self, line: &str) -> String {
+        let output = self.output(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    fn states(&self) -> Vec<String> {
+        let list: Vec<Value> = serde_json::from_str(&self.run("list --json")).unwrap();
+        let text = |value: &Value| value.as_str().unwrap().to_owned();
+        let state = |it: &Value| format!("{} {}", text(&it["name"]), text(&it["state"]));
+        list.iter().map(state).collect()
+    }
+}
+
+impl Drop for Home {
+    fn drop(&mut self) {
+        for name in NAMES {
+            self.output(&format!("delete --name {name}"));
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn named_clusters_run_side_by_side_and_leave_nothing() {
+    let home = Home(tempfile::tempdir().unwrap());
+    for name in NAMES {
+        home.run(&format!("start --name {name} --servers 1 --nodes 0"));
+    }
+    let kubectl = Kubectl::new(home.0.path().join(".kube/config"));
+    kubectl
+        .run(&["create", "namespace", "in-two"])
+        .await
+        .unwrap();
+    for (context, is_there) in [("kontiki-one", false), ("kontiki-two", true)] {
+        let listed = kubectl
+            .run(&["get", "namespaces", "--context", context])
+            .await;
+        assert_eq!(listed.unwrap().contains("in-two"), is_there);
+    }
+    home.run("stop --name one");
+    assert_eq!(home.states(), ["one Stopped", "two Running"]);
+    assert_eq!(
+        home.run("logs --name one --tail 2 server-1")
+            .lines()
+            .count(),
+        2
+    );
+    let refused = home.output("logs");
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("journalctl"));
+    for name in NAMES {
+        home.run(&format!("delete --name {name}"));
+    }
+    let left = ["kontiki-clusters", "kube/config"].map(|it| home.0.path().join(format!(".{it}")));
+    assert!(!left.iter().any(|path| path.exists()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn up_follows_removals_recoveries_and_restores() {
+    let cluster = LocalCluster::up(3, 0);
+    let kubectl = cluster.kubectl();
+    let text = |path: PathBuf| path.to_str().unwrap().to_owned();
+    let snapshot = text(cluster.scratch().join("saved.snapshot"));
+    kubectl.run(&["create", "configmap", "kept"]).await.unwrap();
+    cluster.run_ok(&["snapshot", "save", &snapshot]);
+    kubectl
+        .run(&["create", "configmap", "later"])
+        .await
+        .unwrap();
+    let restart = async |running: [bool; 3], has_later: bool| {
+        cluster.restart_stopped();
+        let is_running = |idx| cluster.process(&format!("server-{idx}")).pid().is_some();
+        assert_eq!([1, 2, 3].map(is_running), running);
+        let listed = kubectl.run(&["get", "configmaps"]).await.unwrap();
+        assert!(listed.contains("kept"), "{listed}");
+        assert_eq!(listed.contains("later"), has_later, "{listed}");
+        cluster.run_ok(&["down"]);
+    };
+
+    cluster.run_ok(&["member", "remove", "3"]);
+    cluster.run_ok(&["down"]);
+    restart([true, true, false], true).await;
+
+    let config = text(cluster.layout.config("server-2"));
+    cluster.run_ok(&["member", "recover", "--config", &config]);
+    restart([false, true, false], true).await;
+
+    let data = cluster.layout.data("server-1");
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::remove_dir_all(cluster.layout.data("server-2")).unwrap();
+    cluster.run_ok(&["snapshot", "restore", &snapshot, "--to", &text(data)]);
+    restart([true, false, false], false).await;
+}
