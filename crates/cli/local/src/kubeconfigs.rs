@@ -53,7 +53,7 @@ impl Delivery {
         };
         let file = shared_file(home);
         let not_added = || format!("the context {context} was not added to {}", file.display());
-        let is_added = shared::add(&file, &self.own, context).with_context(not_added)?;
+        let is_added = shared::add_as(&file, &self.own, context).with_context(not_added)?;
         ensure!(is_added, "{}: another cluster has that name", not_added());
         self.shared = Some((context.to_owned(), file));
         Ok(())
@@ -103,7 +103,7 @@ fn withdraw_from(caller: &Caller, layout: &Layout, context: Option<&str>) -> Res
 }
 
 fn remove(home: &Path, own: &Path, context: &str) -> Result<()> {
-    shared::remove(&shared_file(home), own, context)?;
+    shared::remove_as(&shared_file(home), own, context)?;
     remove_empty_dir(home);
     Ok(())
 }

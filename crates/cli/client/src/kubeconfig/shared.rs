@@ -24,9 +24,19 @@ fn entries(context: &str) -> [(&'static str, String); 3] {
     ]
 }
 
+/// [`add_as`] for the default cluster.
+pub fn add(file: &Path, own: &Path) -> Result<bool> {
+    add_as(file, own, CONTEXT)
+}
+
+/// [`remove_as`] for the default cluster.
+pub fn remove(file: &Path, own: &Path) -> Result<()> {
+    remove_as(file, own, CONTEXT)
+}
+
 /// Adds the entries of the kubeconfig `own` to `file` under the name `context`, and selects that. Returns false if the name is
 /// taken.
-pub fn add(file: &Path, own: &Path, context: &str) -> Result<bool> {
+pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
     let (own, keys) = (read(own)?, entries(context));
     let mut all = if file.exists() {
         read(file)?
@@ -75,7 +85,7 @@ pub fn add(file: &Path, own: &Path, context: &str) -> Result<bool> {
 
 /// Removes the entries of the kubeconfig `own` that `file` has under the name `context`, and deletes the file if nothing else
 /// is left.
-pub fn remove(file: &Path, own: &Path, context: &str) -> Result<()> {
+pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
     if !file.exists() || !own.exists() {
         return Ok(());
     }
@@ -140,31 +150,31 @@ mod tests {
     fn add_and_remove_keep_other_clusters() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join(".kube/config");
-        assert!(add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
+        assert!(add(&file, &own(dir.path(), 1)).unwrap());
         let client_config = super::super::read(&file).unwrap();
         assert_eq!(client_config.identity.unwrap().cert_pem.len(), 1500);
-        remove(&file, &own(dir.path(), 1), CONTEXT).unwrap();
+        remove(&file, &own(dir.path(), 1)).unwrap();
         assert!(!file.exists());
 
         let foreign = "apiVersion: v1\nkind: Config\ncurrent-context: prod\nclusters:\n- name: prod\n  cluster:\n    \
                       server: https://prod:6443\ncontexts:\n- name: prod\n  context:\n    cluster: prod\n    user: '007'\n";
         std::fs::write(&file, foreign).unwrap();
-        assert!(add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
+        assert!(add(&file, &own(dir.path(), 1)).unwrap());
         let mut config = read(&file).unwrap();
         assert_eq!(config[CURRENT], "kontiki");
         config["contexts"][1]["context"]["namespace"] = "dev".into();
         write(&file, &config).unwrap();
         // The same cluster, started again on another port.
-        assert!(add(&file, &own(dir.path(), 2), CONTEXT).unwrap());
+        assert!(add(&file, &own(dir.path(), 2)).unwrap());
         let config = read(&file).unwrap();
         assert_eq!(config["contexts"][1]["context"]["namespace"], "dev");
         assert_eq!(
             config["clusters"][1]["cluster"]["server"],
             "https://127.0.0.1:2"
         );
-        remove(&file, &own(dir.path(), 1), CONTEXT).unwrap();
+        remove(&file, &own(dir.path(), 1)).unwrap();
         assert_eq!(read(&file).unwrap(), config, "that is another cluster");
-        remove(&file, &own(dir.path(), 2), CONTEXT).unwrap();
+        remove(&file, &own(dir.path(), 2)).unwrap();
         let left = read(&file).unwrap();
         assert_eq!(left["clusters"].as_array().unwrap().len(), 1);
         assert_eq!(left["contexts"][0]["context"]["user"], "007");
@@ -176,12 +186,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("config");
         std::fs::write(&file, "").unwrap();
-        assert!(add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
-        assert!(add(&file, &own(dir.path(), 2), "kontiki-dev").unwrap());
+        assert!(add(&file, &own(dir.path(), 1)).unwrap());
+        assert!(add_as(&file, &own(dir.path(), 2), "kontiki-dev").unwrap());
         let current = super::super::read(&file).unwrap();
         assert_eq!(current.server, "https://127.0.0.1:2");
         assert!(current.identity.is_some());
-        remove(&file, &own(dir.path(), 2), "kontiki-dev").unwrap();
+        remove_as(&file, &own(dir.path(), 2), "kontiki-dev").unwrap();
         let left = read(&file).unwrap();
         assert_eq!(left["users"].as_array().unwrap().len(), 1);
         assert_eq!(server(&left, CONTEXT), Some("https://127.0.0.1:1"));
@@ -193,8 +203,8 @@ mod tests {
         let file = dir.path().join("config");
         let foreign = "clusters:\n- name: kontiki\n  cluster: {server: 'https://10.0.0.1:6443'}\n";
         std::fs::write(&file, foreign).unwrap();
-        assert!(!add(&file, &own(dir.path(), 1), CONTEXT).unwrap());
-        remove(&file, &own(dir.path(), 1), CONTEXT).unwrap();
+        assert!(!add(&file, &own(dir.path(), 1)).unwrap());
+        remove(&file, &own(dir.path(), 1)).unwrap();
         assert_eq!(files::read(&file).unwrap(), foreign);
     }
 }
