@@ -15,6 +15,7 @@ mod full_disk;
 mod getting_started;
 mod install;
 mod kubeconfig;
+mod local_clusters;
 mod membership;
 mod oidc;
 mod operations;

@@ -20,6 +20,7 @@ mod idle;
 mod ingress;
 mod install;
 mod kubelet;
+mod node_containers;
 mod outages;
 mod purge;
 mod registry;
