@@ -18,6 +18,7 @@ use bytes::Bytes;
 use ipnet::IpNet;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_ingress::{Proxy, serve};
+use kontiki_network::handover::{self, Registration};
 use kontiki_routes::{Backend, CERTIFICATES, Certificate, ROUTES, Routes, Table};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
@@ -169,7 +170,11 @@ fn open(
         match listen(port.number) {
             Ok(listener) => {
                 let mut stopping = stopping.clone();
-                let stopped = async move { drop(stopping.changed().await) };
+                let registration = Registration::new(&listener);
+                let stopped = async move {
+                    let _ = stopping.changed().await;
+                    drop(registration);
+                };
                 let served = serve(proxy.clone(), listener, port.secure, stopped);
                 port.server = Some(spawn(TaskKind::Listener, served));
             }
@@ -186,6 +191,10 @@ fn open(
 
 /// Listens on all addresses, dual-stack if the machine supports IPv6.
 fn listen(port: u16) -> io::Result<TcpListener> {
+    let is_wanted = |it: SocketAddr| it.ip().is_unspecified() && it.port() == port;
+    if let Some(inherited) = handover::claim_listener(is_wanted) {
+        return Ok(inherited);
+    }
     let on = |socket: TcpSocket, address: SocketAddr| {
         socket.set_reuseaddr(true)?;
         // Accepted connections inherit keepalive, which eventually detects dead peers.

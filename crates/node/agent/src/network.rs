@@ -210,7 +210,10 @@ impl NetworkSyncer {
         if delta.complete && self.assigned.is_none() {
             self.assigned = Some(Instant::now());
         }
-        let configured = if delta.nodes || !self.is_synced {
+        let is_due = delta.nodes || !self.is_synced;
+        // The first configuration replaces the rules of the previous agent, so Services and policies must be known by then.
+        let is_first = self.configured.is_none();
+        let mut configured = if is_due && !is_first {
             self.configure().await
         } else {
             Ok(())
@@ -222,6 +225,9 @@ impl NetworkSyncer {
             Ok(())
         };
         let served = self.apply_services(delta).await;
+        if is_due && is_first {
+            configured = self.configure().await;
+        }
         served.and(isolated).and(configured)
     }
 

@@ -15,7 +15,7 @@ use kontiki_base::limits::{CONNECTIONS, HANDSHAKE_TIMEOUT, STREAMS_PER_CONNECTIO
 use kontiki_base::task::{TaskKind, spawn};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_rustls::TlsAcceptor;
 
 use crate::origin::Client;
@@ -25,6 +25,8 @@ use crate::{Proxy, forward, tls};
 const CLIENT_IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long shutdown waits for requests in flight.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
+/// How long shutdown waits for the first requests of new connections. Clients do not repeat those, as they do on idle ones.
+const FIRST_REQUEST_GRACE: Duration = Duration::from_secs(1);
 /// The pause after an accept error such as running out of file descriptors, so that the loop does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum size of a request's headers.
@@ -45,6 +47,8 @@ pub async fn serve(
     let builder = Arc::new(builder());
     let permits = Arc::new(Semaphore::new(CONNECTIONS));
     let graceful = GracefulShutdown::new();
+    // Each connection holds a receiver until its first request.
+    let unused = watch::Sender::new(());
     let mut shutdown = pin!(shutdown);
     loop {
         let accepted = tokio::select! {
@@ -64,13 +68,14 @@ pub async fn serve(
             continue;
         };
         let (proxy, builder) = (proxy.clone(), Arc::clone(&builder));
-        let (acceptor, watcher) = (acceptor.clone(), graceful.watcher());
+        let (acceptor, watcher) = (acceptor.clone(), (graceful.watcher(), unused.subscribe()));
         spawn(TaskKind::Connection, async move {
             connection(proxy, &builder, acceptor, stream, peer, watcher).await;
             drop(permit);
         });
     }
     drop(listener);
+    let _ = tokio::time::timeout(FIRST_REQUEST_GRACE, unused.closed()).await;
     if tokio::time::timeout(SHUTDOWN_GRACE, graceful.shutdown())
         .await
         .is_err()
@@ -102,7 +107,7 @@ async fn connection(
     acceptor: Option<TlsAcceptor>,
     stream: TcpStream,
     peer: SocketAddr,
-    watcher: Watcher,
+    watcher: (Watcher, watch::Receiver<()>),
 ) {
     let _ = stream.set_nodelay(true);
     let Some(acceptor) = acceptor else {
@@ -121,7 +126,7 @@ async fn serve_requests<S>(
     stream: S,
     peer: SocketAddr,
     secure: bool,
-    watcher: Watcher,
+    (watcher, unused): (Watcher, watch::Receiver<()>),
 ) where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -129,7 +134,9 @@ async fn serve_requests<S>(
         address: peer.ip().to_canonical(),
         secure,
     };
+    let unused = parking_lot::Mutex::new(Some(unused));
     let service = hyper::service::service_fn(move |request: http::Request<Incoming>| {
+        unused.lock().take();
         let proxy = proxy.clone();
         async move { Ok::<_, Infallible>(forward::handle(&proxy, client, request).await) }
     });

@@ -33,6 +33,7 @@ use self::message::{Message, flag, rcode};
 use self::names::{Answer, Zone};
 use self::upstream::{Source, Upstream};
 use self::wire::{Received, Reply, Request};
+use crate::handover::{self, Listener, Registration};
 
 const CONNECTIONS: usize = 256;
 /// The maximum number of queries of one connection that are resolved at the same time.
@@ -77,14 +78,20 @@ impl Server {
                 TaskKind::Listener,
                 serve_datagrams(datagrams, Arc::clone(&responder)),
             ),
-            spawn(TaskKind::Listener, serve_streams(streams, responder)),
+            spawn(TaskKind::Listener, serve_streams(streams.into(), responder)),
         ];
         Ok(Self { address, tasks })
     }
 }
 
-/// Binds UDP and TCP on the same free port.
+/// Binds UDP and TCP on the same free port, unless the previous binary has handed over its sockets.
 async fn listen(ip: Ipv4Addr) -> io::Result<(UdpSocket, TcpListener)> {
+    if let Some(datagrams) = handover::claim_datagrams(|it| it.ip() == ip)
+        && let Ok(address) = datagrams.local_addr()
+        && let Some(streams) = handover::claim_listener(|it| it == address)
+    {
+        return Ok((datagrams, streams));
+    }
     for _ in 0..PORT_ATTEMPTS {
         let streams = TcpListener::bind((ip, 0)).await?;
         match UdpSocket::bind(streams.local_addr()?).await {
@@ -96,10 +103,12 @@ async fn listen(ip: Ipv4Addr) -> io::Result<(UdpSocket, TcpListener)> {
 }
 
 async fn serve_datagrams(socket: UdpSocket, responder: Arc<Responder>) {
+    let _registration = Registration::new(&socket);
     let socket = Arc::new(socket);
     let mut buffer = vec![0; usize::from(message::PAYLOAD_BYTES)];
     loop {
-        let (length, client) = match socket.recv_from(&mut buffer).await {
+        let received = handover::next_client(socket.recv_from(&mut buffer)).await;
+        let ((length, client), busy) = match received {
             Ok(received) => received,
             // This may be the error of an earlier answer that could not be delivered, which does not affect the next query.
             Err(error) => {
@@ -123,6 +132,7 @@ async fn serve_datagrams(socket: UdpSocket, responder: Arc<Responder>) {
         let (socket, responder) = (Arc::clone(&socket), Arc::clone(&responder));
         // `Upstream` limits the number of concurrent queries.
         drop(spawn(TaskKind::Request, async move {
+            let _busy = busy;
             let response = responder.resolve(&request, Transport::Udp).await;
             send(&socket, response.fit(max_bytes), client).await;
         }));
@@ -135,17 +145,17 @@ async fn send(socket: &UdpSocket, response: Message, client: SocketAddr) {
     }
 }
 
-async fn serve_streams(listener: TcpListener, responder: Arc<Responder>) {
+async fn serve_streams(listener: Listener, responder: Arc<Responder>) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS));
     loop {
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else {
             return;
         };
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, busy)) => {
                 let responder = Arc::clone(&responder);
                 drop(spawn(TaskKind::Connection, async move {
-                    let _slot = slot;
+                    let _held = (slot, busy);
                     if let Err(error) = serve_stream(stream, &responder).await {
                         tracing::debug!(%error, "a DNS client disconnected");
                     }

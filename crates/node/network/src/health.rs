@@ -12,6 +12,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use crate::handover::{self, Listener};
 use crate::services::ServiceName;
 use crate::services::catalog::Catalog;
 
@@ -46,9 +47,13 @@ impl HealthChecks {
             if self.0.contains_key(&address) {
                 continue;
             }
-            match TcpListener::bind(address).await {
+            let listener = match handover::claim_listener(|it| it == address.into()) {
+                Some(inherited) => Ok(inherited),
+                None => TcpListener::bind(address).await,
+            };
+            match listener {
                 Ok(listener) => {
-                    let serve = serve(listener, name.clone(), Arc::clone(catalog));
+                    let serve = serve(listener.into(), name.clone(), Arc::clone(catalog));
                     self.0
                         .insert(address, (name, spawn(TaskKind::Listener, serve)));
                 }
@@ -67,14 +72,14 @@ impl Drop for HealthChecks {
     }
 }
 
-async fn serve(listener: TcpListener, name: ServiceName, catalog: Arc<RwLock<Catalog>>) {
+async fn serve(listener: Listener, name: ServiceName, catalog: Arc<RwLock<Catalog>>) {
     let slots = Arc::new(Semaphore::new(CHECKS));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         match listener.accept().await {
-            Ok((stream, _)) => {
+            Ok((stream, busy)) => {
                 let answer = answer(&name, n_local(&name, &catalog));
                 drop(spawn(TaskKind::Connection, async move {
-                    let _slot = slot;
+                    let _held = (slot, busy);
                     // Clients that disconnect or are too slow get no answer.
                     let _ = tokio::time::timeout(TIMEOUT, reply(stream, &answer)).await;
                 }));

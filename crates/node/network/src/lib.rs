@@ -13,6 +13,7 @@
 mod address;
 mod cidr;
 mod dns;
+pub mod handover;
 mod health;
 pub mod hollow;
 mod ipam;
@@ -163,6 +164,8 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn ipv6_address(&self, address: Ipv4Addr) -> Option<Ipv6Addr>;
     /// Records the address of a pod that is already running.
     fn adopt(&self, pod_uid: &str, address: Ipv4Addr);
+    /// Records the host ports of such a pod, so that the first rules of a restarted agent keep them open.
+    fn adopt_host_ports(&self, _pod_uid: &str, _ports: Vec<HostPort>) {}
     /// Releases a pod's address, host ports and CNI resources.
     fn release(&self, pod_uid: &str);
     /// The uids of the pods that hold CNI resources. If `release` has failed to free them, it has to be called again.

@@ -185,6 +185,7 @@ impl Linux {
         }
         *self.network.lock() = Some(network);
         self.update_rules().await?;
+        crate::handover::set_serving();
         // Check this last, because the plugins may be installed by a pod that needs Services.
         match &self.plugins {
             Some(plugins) => plugins.ready().await,
@@ -440,6 +441,14 @@ impl PodNetwork for Linux {
 
     fn adopt(&self, pod_uid: &str, address: Ipv4Addr) {
         self.ipam.lock().adopt(pod_uid, address);
+    }
+
+    fn adopt_host_ports(&self, pod_uid: &str, ports: Vec<HostPort>) {
+        // Once the network is configured, `attach` opens them and updates the rules.
+        let network = self.network.lock();
+        if network.is_none() && self.plugins.is_none() && !ports.is_empty() {
+            self.host_ports.lock().insert(pod_uid.to_owned(), ports);
+        }
     }
 
     fn release(&self, pod_uid: &str) {

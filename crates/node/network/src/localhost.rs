@@ -16,6 +16,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 
+use crate::handover::{self, Listener};
 use crate::services::Protocol;
 use crate::services::catalog::Catalog;
 
@@ -54,7 +55,7 @@ impl Localhost {
             }
             let to = (node, node_port).into();
             let listener = match listen(port) {
-                Ok(listener) => Some(spawn(TaskKind::Listener, serve(listener, to))),
+                Ok(listener) => Some(spawn(TaskKind::Listener, serve(listener.into(), to))),
                 // This is tried again with each update, but only reported once.
                 Err(error) => {
                     if existing.is_none() {
@@ -104,6 +105,10 @@ fn published(catalog: &Catalog) -> BTreeMap<u16, u16> {
 
 /// Agents on one machine share the port, so that it stays open when one of them ends.
 fn listen(port: u16) -> io::Result<TcpListener> {
+    if let Some(inherited) = handover::claim_listener(|it| it == (Ipv4Addr::LOCALHOST, port).into())
+    {
+        return Ok(inherited);
+    }
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.set_reuseport(true)?;
@@ -111,12 +116,12 @@ fn listen(port: u16) -> io::Result<TcpListener> {
     socket.listen(CONNECTIONS)
 }
 
-async fn serve(listener: TcpListener, to: SocketAddr) {
+async fn serve(listener: Listener, to: SocketAddr) {
     let slots = Arc::new(Semaphore::new(CONNECTIONS as usize));
     while let Ok(slot) = Arc::clone(&slots).acquire_owned().await {
         match listener.accept().await {
-            Ok((client, _)) => drop(spawn(TaskKind::Connection, async move {
-                let _slot = slot;
+            Ok((client, busy)) => drop(spawn(TaskKind::Connection, async move {
+                let _held = (slot, busy);
                 // The client notices a failure when its connection closes.
                 let _ = forward(client, to).await;
             })),

@@ -169,7 +169,9 @@ impl Worker {
     /// Keeps the address in the pod's status from being given to another pod before this one's sandbox is adopted.
     pub(super) fn reserve_address(&self) {
         if let Some(address) = self.reported_address() {
-            self.deps.network.pod_network.adopt(self.pod.uid(), address);
+            let network = &self.deps.network.pod_network;
+            network.adopt(self.pod.uid(), address);
+            network.adopt_host_ports(self.pod.uid(), host_ports(&self.pod));
         }
     }
 

@@ -1,0 +1,229 @@
+//! Hands the sockets on which a node serves pods and their clients to the agent's next binary, during an upgrade.
+//!
+//! A socket that stays open queues connections and datagrams while no agent runs, so clients wait instead of being refused. The
+//! sockets pass through `exec` as with systemd's socket activation. They belong to the process, so this state is global.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, OwnedFd, RawFd};
+use std::sync::LazyLock;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use kontiki_base::task::{TaskKind, spawn};
+use listenfd::ListenFd;
+use nix::fcntl::{FcntlArg, fcntl};
+use parking_lot::Mutex;
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+/// How long inherited sockets wait to be claimed once the node serves.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long open connections and queries may delay a handover. New clients wait meanwhile.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for a task that has just accepted a client to report that it is busy.
+const ACCEPT_GRACE: Duration = Duration::from_millis(20);
+/// The distance between the highest open descriptor and the exported ones, which other threads must not get in between.
+const DESCRIPTOR_GAP: RawFd = 64;
+
+#[derive(Default)]
+struct State {
+    inherited_listeners: Mutex<Vec<std::net::TcpListener>>,
+    inherited_datagrams: Mutex<Vec<std::net::UdpSocket>>,
+    /// Duplicates of the sockets in use.
+    open: Mutex<BTreeMap<u64, OwnedFd>>,
+    next_id: AtomicU64,
+    is_serving: AtomicBool,
+    is_draining: watch::Sender<bool>,
+    /// Each [`Busy`] is a receiver.
+    busy: watch::Sender<()>,
+}
+
+static STATE: LazyLock<State> = LazyLock::new(State::default);
+
+/// Takes the sockets that the previous binary has passed on. Call this once, at the start of the process.
+pub fn inherit() {
+    let mut passed = ListenFd::from_env();
+    for idx in 0..passed.len() {
+        if let Ok(Some(listener)) = passed.take_tcp_listener(idx) {
+            STATE.inherited_listeners.lock().push(listener);
+        } else if let Ok(Some(socket)) = passed.take_udp_socket(idx) {
+            STATE.inherited_datagrams.lock().push(socket);
+        }
+    }
+}
+
+/// The inherited listener whose address is wanted, if there is one.
+pub fn claim_listener(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<TcpListener> {
+    let mut inherited = STATE.inherited_listeners.lock();
+    let idx = inherited
+        .iter()
+        .position(|it| it.local_addr().is_ok_and(&is_wanted))?;
+    let listener = inherited.swap_remove(idx);
+    listener.set_nonblocking(true).ok()?;
+    TcpListener::from_std(listener).ok()
+}
+
+/// The same for a UDP socket.
+pub(crate) fn claim_datagrams(is_wanted: impl Fn(SocketAddr) -> bool) -> Option<UdpSocket> {
+    let mut inherited = STATE.inherited_datagrams.lock();
+    let idx = inherited
+        .iter()
+        .position(|it| it.local_addr().is_ok_and(&is_wanted))?;
+    let socket = inherited.swap_remove(idx);
+    socket.set_nonblocking(true).ok()?;
+    UdpSocket::from_std(socket).ok()
+}
+
+/// Records that the node's network is configured. Inherited sockets that nothing claims soon afterwards are closed.
+pub(crate) fn set_serving() {
+    if !STATE.is_serving.swap(true, Ordering::Relaxed) {
+        spawn(TaskKind::Network, async {
+            sleep(CLAIM_TIMEOUT).await;
+            STATE.inherited_listeners.lock().clear();
+            STATE.inherited_datagrams.lock().clear();
+        });
+    }
+}
+
+/// Whether this process has configured the node's network.
+pub fn is_serving() -> bool {
+    STATE.is_serving.load(Ordering::Relaxed)
+}
+
+/// Keeps a socket open and part of a handover, until it is dropped.
+pub struct Registration(u64);
+
+impl Registration {
+    pub fn new(socket: &impl AsFd) -> Self {
+        let id = STATE.next_id.fetch_add(1, Ordering::Relaxed);
+        // Without a free descriptor, the next binary opens the port anew.
+        if let Ok(duplicate) = socket.as_fd().try_clone_to_owned() {
+            STATE.open.lock().insert(id, duplicate);
+        }
+        Self(id)
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        STATE.open.lock().remove(&self.0);
+    }
+}
+
+/// A client that is being served, which [`drain`] waits for.
+pub(crate) struct Busy {
+    _receiver: watch::Receiver<()>,
+}
+
+/// Waits for the next client, or forever once a handover has begun: then the next binary serves it.
+pub(crate) async fn next_client<T>(
+    client: impl Future<Output = io::Result<T>>,
+) -> io::Result<(T, Busy)> {
+    let mut is_draining = STATE.is_draining.subscribe();
+    let draining = async move { drop(is_draining.wait_for(|it| *it).await) };
+    tokio::select! {
+        biased;
+        () = draining => pending().await,
+        client = client => Ok((client?, Busy { _receiver: STATE.busy.subscribe() })),
+    }
+}
+
+/// A listener that is part of a handover.
+pub(crate) struct Listener {
+    socket: TcpListener,
+    _registration: Registration,
+}
+
+impl From<TcpListener> for Listener {
+    fn from(socket: TcpListener) -> Self {
+        let _registration = Registration::new(&socket);
+        Self {
+            socket,
+            _registration,
+        }
+    }
+}
+
+impl Listener {
+    pub(crate) async fn accept(&self) -> io::Result<(TcpStream, Busy)> {
+        let ((stream, _), busy) = next_client(self.socket.accept()).await?;
+        Ok((stream, busy))
+    }
+}
+
+/// Stops taking new clients, and lets the current ones finish.
+pub async fn drain() {
+    STATE.is_draining.send_replace(true);
+    sleep(ACCEPT_GRACE).await;
+    if timeout(DRAIN_TIMEOUT, STATE.busy.closed()).await.is_err() {
+        tracing::info!("closing the connections that are still open");
+    }
+}
+
+/// Holds the node's sockets open while the agent stops.
+pub struct Sockets(Vec<OwnedFd>);
+
+impl Sockets {
+    /// The sockets that are in use, or inherited and not claimed yet.
+    pub fn hold() -> Self {
+        let open = STATE.open.lock();
+        let listeners = STATE.inherited_listeners.lock();
+        let datagrams = STATE.inherited_datagrams.lock();
+        let all = (open.values().map(AsFd::as_fd))
+            .chain(listeners.iter().map(AsFd::as_fd))
+            .chain(datagrams.iter().map(AsFd::as_fd));
+        Self(all.filter_map(|it| it.try_clone_to_owned().ok()).collect())
+    }
+
+    /// Lets the sockets survive `exec`, which must follow. Returns the environment with which [`inherit`] finds them.
+    pub fn export(&self) -> io::Result<[(&'static str, String); 2]> {
+        let descriptors = std::fs::read_dir("/proc/self/fd")?.flatten();
+        let numbers = descriptors.filter_map(|it| it.file_name().to_str()?.parse::<RawFd>().ok());
+        let first = numbers.max().unwrap_or_default() + DESCRIPTOR_GAP;
+        let mut exported = Vec::new();
+        for (socket, wanted) in self.0.iter().zip(first..) {
+            let duplicate = fcntl(socket, FcntlArg::F_DUPFD(wanted));
+            exported.extend(duplicate);
+            if duplicate != Ok(wanted) {
+                // Left open, they would keep the next binary from binding their ports.
+                for descriptor in exported {
+                    let _ = nix::unistd::close(descriptor);
+                }
+                return Err(io::Error::other("there are no free file descriptors"));
+            }
+        }
+        Ok([
+            ("LISTEN_FDS", self.0.len().to_string()),
+            ("LISTEN_FDS_FIRST_FD", first.to_string()),
+        ])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn held_socket_queues_clients_after_its_listener_is_gone() {
+        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        let listener = Listener::from(socket);
+        let Sockets(held) = Sockets::hold();
+        drop(listener);
+        let client = TcpStream::connect(address).await.unwrap();
+
+        let held = held.into_iter().map(std::net::TcpListener::from);
+        STATE
+            .inherited_listeners
+            .lock()
+            .extend(held.filter(|it| it.local_addr().unwrap() == address));
+        let claimed = claim_listener(|it| it == address).unwrap();
+        let (_, peer) = claimed.accept().await.unwrap();
+        assert_eq!(peer, client.local_addr().unwrap());
+        assert!(claim_listener(|it| it == address).is_none());
+    }
+}
