@@ -24,6 +24,8 @@ pub struct GatewayConfig {
     pub hosts: Vec<String>,
     /// Join with a token, unless the gateway already has a certificate.
     pub join: Option<JoinConfig>,
+    /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
+    pub remote_upgrade: Option<bool>,
     pub log: String,
 }
 
@@ -36,6 +38,7 @@ impl Default for GatewayConfig {
             listen: SocketAddr::from(([0, 0, 0, 0], 6443)),
             hosts: Vec::new(),
             join: None,
+            remote_upgrade: None,
             log: "info".into(),
         }
     }

@@ -95,6 +95,8 @@ pub struct ServerConfig {
     pub audit_log_max_backup: usize,
     /// Days to keep rotated audit logs; 0 for no limit.
     pub audit_log_max_age: u64,
+    /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
+    pub remote_upgrade: Option<bool>,
     /// Log filter, such as `info` or `kontiki=debug`.
     pub log: String,
     /// Scheduled snapshots; none without this table.
@@ -202,6 +204,8 @@ pub struct AgentConfig {
     pub hollow: u32,
     /// Average milliseconds that a simulated container takes to start or stop; defaults to 125.
     pub hollow_start_ms: Option<u64>,
+    /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
+    pub remote_upgrade: Option<bool>,
     pub log: String,
 }
 
@@ -238,6 +242,7 @@ impl Default for ServerConfig {
             audit_log_max_size: 100,
             audit_log_max_backup: 10,
             audit_log_max_age: 30,
+            remote_upgrade: None,
             log: "info".into(),
             backup: None,
             scheduler_profiles: Vec::new(),
@@ -279,6 +284,7 @@ impl Default for AgentConfig {
             ingress_default_key_file: None,
             hollow: 0,
             hollow_start_ms: None,
+            remote_upgrade: None,
             log: "info".into(),
         }
     }
