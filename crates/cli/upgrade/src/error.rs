@@ -1,0 +1,76 @@
+//! Why a file cannot be used for an upgrade, or a process refuses a step of one.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use crate::{MAX_BINARY_BYTES, MAX_TRIAL_S, PART_BYTES};
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("cannot {action} {}: {reason}", path.display())]
+    File {
+        action: &'static str,
+        path: PathBuf,
+        reason: io::Error,
+    },
+    #[error("it is neither a 64-bit Linux program nor a .tar or .tar.gz archive")]
+    UnknownFormat,
+    #[error("the program is incomplete; download or copy it again")]
+    Truncated,
+    #[error(
+        "it is not Kontiki, or a version from before `kontiki upgrade`, which has to be installed by hand"
+    )]
+    NotKontiki,
+    #[error("it is larger than {} MiB", MAX_BINARY_BYTES >> 20)]
+    TooLarge,
+    #[error("the archive is damaged: {0}")]
+    DamagedArchive(io::Error),
+    #[error("the archive has {0} files named kontiki, but must have one")]
+    NotOneBinary(usize),
+    #[error("{0:?} is not a SHA-256 hash")]
+    InvalidDigest(String),
+    #[error("{} is unusable: {reason}; delete its folder to run the installed binary", path.display())]
+    UnusableRecord { path: PathBuf, reason: String },
+    #[error("another process is being upgraded in {}", .0.display())]
+    InUse(PathBuf),
+    #[error("its config has `remote-upgrade = false`")]
+    Disabled,
+    #[error("it does not know this request")]
+    UnknownRequest,
+    #[error("it is in the middle of another upgrade")]
+    Busy,
+    #[error("a part must lie within the binary and have at most {PART_BYTES} bytes")]
+    InvalidPart,
+    #[error(
+        "a trial must last between 1 and {MAX_TRIAL_S} seconds, and have an id of 1 to 64 characters"
+    )]
+    InvalidTrial,
+    #[error("{} needs {} MiB of free space, but has {}", path.display(), needed >> 20, free >> 20)]
+    NoSpace {
+        path: PathBuf,
+        needed: u64,
+        free: u64,
+    },
+    #[error("it does not have that binary")]
+    Missing,
+    #[error("the binary was damaged on its way; try again")]
+    Checksum,
+    #[error("the binary is for {0}, but the machine has {arch}", arch = std::env::consts::ARCH)]
+    Architecture(String),
+    #[error("the new binary does not start there: {0}")]
+    Rehearsal(String),
+    #[error("that trial is not running")]
+    NoTrial,
+    #[error("failed to restart: {0}")]
+    Restart(io::Error),
+}
+
+/// Names the action and the file of an I/O error.
+pub(crate) fn cannot(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Error {
+    let path = path.to_owned();
+    move |reason| Error::File {
+        action,
+        path,
+        reason,
+    }
+}
