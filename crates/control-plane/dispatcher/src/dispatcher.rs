@@ -77,6 +77,11 @@ impl Dispatcher {
         self.replica.stopping.send_replace(true);
     }
 
+    /// Becomes true with [`shutdown`](Self::shutdown).
+    pub fn is_stopping(&self) -> tokio::sync::watch::Receiver<bool> {
+        self.replica.stopping.subscribe()
+    }
+
     /// The number of open sessions on this replica.
     pub fn n_sessions(&self) -> usize {
         self.replica.sessions.len()

@@ -6,6 +6,7 @@ mod encryption;
 pub mod free_space;
 mod peer_call;
 pub mod revocations;
+pub mod upgrades;
 
 use std::collections::HashMap;
 use std::convert::Infallible;

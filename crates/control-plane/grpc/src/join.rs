@@ -145,6 +145,10 @@ pub struct RotationStep {
 pub trait JoinAuthority: Send + Sync + 'static {
     /// The keys that all replicas share, by file name. They are included in every snapshot.
     fn keys(&self) -> BTreeMap<String, String>;
+    /// The names of the gateways that have recently asked this replica for the authorities.
+    fn recent_gateways(&self) -> Vec<String> {
+        Vec::new()
+    }
     /// Creates a token. This is the only time that its secret is returned.
     fn create_token(
         &self,

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 pub use cluster::backups::service as backup_service;
 pub use cluster::revocations::has_outdated_replica;
-pub use cluster::{free_space, running_voters};
+pub use cluster::{free_space, running_voters, upgrades};
 pub use codes::correct_status_codes;
 pub use error::to_tonic;
 pub use gateway::service as gateway_service;
@@ -107,6 +107,7 @@ const PUBLIC_SERVICES: &[&str] = &[
     "kontiki.cluster.v1.JoinService",
     "kontiki.cluster.v1.ReplicaService",
     "kontiki.cluster.v1.RevocationService",
+    "kontiki.cluster.v1.UpgradeService",
     "kontiki.node.v1.NodeService",
     "grpc.health.v1.Health",
 ];

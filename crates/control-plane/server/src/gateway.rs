@@ -45,6 +45,14 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let remote = Arc::new(RemoteReplicas::new(picker.clone(), identity));
     let (report, unavailable) = watch::channel(false);
     let following = spawn(TaskKind::Housekeeping, remote.clone().follow(report));
+    let certificate = CertificateFiles {
+        dir: cert_files.dir.clone(),
+        ..cert_files
+    };
+    let is_unavailable = unavailable.clone();
+    let upgrades = kontiki_upgrade::serve_requests(picker.clone(), certificate, move || {
+        !*is_unavailable.borrow()
+    });
     let (repair, connections) = (GatewayRepair::new(&config, picker), clients.connections());
     let renewal = renew(
         cert_files,
@@ -62,6 +70,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let listener = port.listen()?;
     tracing::info!(name = config.name, listen = %config.listen, ?servers, "serving");
     let end = shutdown_signal()?;
+    let upgrades = spawn(TaskKind::Housekeeping, upgrades);
     let shutdown = async {
         end.await;
         tracing::info!("stopping");
@@ -74,6 +83,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let routers = kontiki_rest::Routers::from(router).track_connections(connections);
     kontiki_rest::serve(listener, tls, routers, state, Box::pin(shutdown)).await;
     following.abort();
+    upgrades.abort();
     renewal.abort();
     revocations.abort();
     Ok(())

@@ -19,6 +19,7 @@ mod readiness;
 mod renew;
 mod runtime;
 mod setting;
+mod upgrades;
 
 use std::sync::Arc;
 
@@ -245,10 +246,19 @@ fn all_routers(
     let gateways = kontiki_grpc::gateway_service(api.clone(), rest.clone(), joins.clone());
     let replica = consensus.clone();
     let backups = kontiki_grpc::backup_service(api.clone(), move || backup::status_of(&replica));
+    let upgrades = kontiki_grpc::upgrades::service(
+        api.clone(),
+        consensus.clone(),
+        contact.clone(),
+        dispatcher.is_stopping(),
+        joins.clone(),
+        upgrades::own_handler(),
+    );
     let grpc = kontiki_grpc::routes(api.clone(), consensus.clone(), contact.clone(), joins)
         .add_service(kontiki_grpc::replica_service(directory.list.clone()))
         .add_service(dispatcher.service(api.clone()))
         .add_service(backups)
+        .add_service(upgrades)
         .add_service(gateways);
     let grpc = kontiki_grpc::require_leader(grpc.into_axum_router(), contact.clone());
     let grpc = kontiki_grpc::require_authentication(grpc, api.clone());

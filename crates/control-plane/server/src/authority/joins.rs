@@ -269,6 +269,13 @@ impl JoinAuthority for JoinService {
         self.renew_client(request).boxed()
     }
 
+    fn recent_gateways(&self) -> Vec<String> {
+        let now_ms = self.api.options().clock.unix_ms();
+        let gateways = self.gateways();
+        let recent = gateways.iter().filter(|(_, poll)| poll.is_recent(now_ms));
+        recent.map(|(name, _)| name.clone()).collect()
+    }
+
     fn certificates(&self) -> proto::ReplicaCertificates {
         let ca_digest = self.authorities.digest_in_use();
         let now_ms = self.api.options().clock.unix_ms();

@@ -1,0 +1,413 @@
+//! `kontiki.cluster.v1.UpgradeService`: passes the requests of `kontiki upgrade` to replicas, agents and gateways.
+//!
+//! ```text
+//! command ▸ any replica: authorize, audit ▸ peer call ▸ the replica itself, or ▸ the stream of an agent or a gateway
+//! ```
+//! These requests run code on every machine. So they need `system:masters` itself: RBAC cannot grant them, not even through the
+//! right to impersonate.
+
+mod streams;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::{BoxFuture, join_all};
+use futures::stream::BoxStream;
+use futures::{FutureExt as _, StreamExt as _};
+use kontiki_apiserver::authn::{PeerCert, user_of_cert};
+use kontiki_apiserver::watch::relay::{GATEWAY_PREFIX, GATEWAYS};
+use kontiki_apiserver::{ApiServer, Context, User};
+use kontiki_base::status::{Reason, Status};
+use kontiki_consensus::{Consensus, Contact};
+use kontiki_proto::cluster::process_request::Action;
+use kontiki_proto::cluster::upgrade_service_server::{UpgradeService, UpgradeServiceServer};
+use kontiki_proto::cluster::{
+    CallProcessRequest, ListProcessesRequest, ListProcessesResponse, Process, ProcessReach,
+    ProcessRequest, ProcessResponse, ProcessRole,
+};
+use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
+use prost::Message;
+use tokio::sync::watch;
+use tokio::time::timeout;
+use tonic::{Request, Response, Streaming};
+
+use self::streams::Streams;
+use super::{RpcResult, call_error};
+use crate::error::to_tonic;
+use crate::interceptor::{CallInterceptor, RequestAttributes};
+use crate::join::JoinAuthority;
+
+/// The peer calls that carry `ListProcesses` and `CallProcess`.
+const LIST: &str = "upgrade-list";
+const CALL: &str = "upgrade-call";
+/// A replica that takes longer to list its processes is reported as away.
+const LIST_TIMEOUT: Duration = Duration::from_secs(3);
+/// A replica that takes longer to catch up with the leader is not ready.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The size limit of a request: a part of a binary, and a little more.
+const MAX_MESSAGE_BYTES: usize = 2 << 20;
+const NODES: &str = "system:nodes";
+const NODE_PREFIX: &str = "system:node:";
+
+/// Answers a request to this replica itself, given whether the replica is ready.
+pub type OwnHandler =
+    Box<dyn Fn(ProcessRequest, bool) -> BoxFuture<'static, ProcessResponse> + Send + Sync>;
+
+/// Creates the service, and registers the handlers for calls from other replicas. Its streams end once `is_stopping` is true.
+pub fn service(
+    api: ApiServer,
+    consensus: Consensus,
+    contact: watch::Receiver<Contact>,
+    is_stopping: watch::Receiver<bool>,
+    authority: Arc<dyn JoinAuthority>,
+    own: Option<OwnHandler>,
+) -> UpgradeServiceServer<impl UpgradeService> {
+    let streams = Arc::new(Streams::default());
+    let local = Arc::new(Local {
+        consensus: consensus.clone(),
+        streams: streams.clone(),
+        authority,
+        own,
+    });
+    consensus.handle_calls(LIST, Arc::new(ListHandler(local.clone())));
+    consensus.handle_calls(CALL, Arc::new(ProcessHandler(local)));
+    let interceptor = CallInterceptor::new(api);
+    UpgradeServiceServer::new(Service {
+        interceptor,
+        consensus,
+        contact,
+        is_stopping,
+        streams,
+    })
+    .max_decoding_message_size(MAX_MESSAGE_BYTES)
+}
+
+/// The processes that this replica reaches directly.
+struct Local {
+    consensus: Consensus,
+    streams: Arc<Streams>,
+    authority: Arc<dyn JoinAuthority>,
+    own: Option<OwnHandler>,
+}
+
+impl Local {
+    fn list(&self, name: &str) -> ListProcessesResponse {
+        let mut processes = self.streams.list();
+        // Gateways of every version ask for the certificate authorities.
+        processes.extend(
+            self.authority
+                .recent_gateways()
+                .into_iter()
+                .map(|name| Process {
+                    role: ProcessRole::Gateway.into(),
+                    name,
+                    reach: ProcessReach::Outdated.into(),
+                    ..Process::default()
+                }),
+        );
+        processes.retain(|process| name.is_empty() || process.name == name);
+        ListProcessesResponse { processes }
+    }
+
+    async fn call(&self, call: CallProcessRequest) -> Result<ProcessResponse, CallError> {
+        let (process, request) = (
+            call.process.unwrap_or_default(),
+            call.request.unwrap_or_default(),
+        );
+        if process.role() != ProcessRole::Replica {
+            let response = self
+                .streams
+                .call((process.role(), process.name), request)
+                .await;
+            return response.ok_or_else(|| CallError::Refused("it is not connected".into()));
+        }
+        let own = self
+            .own
+            .as_ref()
+            .ok_or_else(|| CallError::UnknownMethod(CALL.into()))?;
+        let is_ready = matches!(request.action, Some(Action::GetStatus(_)))
+            && matches!(
+                timeout(READY_TIMEOUT, self.consensus.read_barrier()).await,
+                Ok(Ok(_))
+            );
+        Ok(own(request, is_ready).await)
+    }
+}
+
+struct ListHandler(Arc<Local>);
+
+impl CallHandler for ListHandler {
+    fn call(
+        &self,
+        _: ReplicaId,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
+        let list = decode(payload).map(|it: ListProcessesRequest| respond(&self.0.list(&it.name)));
+        std::future::ready(list).boxed()
+    }
+}
+
+struct ProcessHandler(Arc<Local>);
+
+impl CallHandler for ProcessHandler {
+    fn call(
+        &self,
+        _: ReplicaId,
+        payload: Bytes,
+    ) -> BoxFuture<'static, Result<CallStream, CallError>> {
+        let local = Arc::clone(&self.0);
+        async move { Ok(respond(&local.call(decode(payload)?).await?)) }.boxed()
+    }
+}
+
+fn decode<T: Message + Default>(payload: Bytes) -> Result<T, CallError> {
+    T::decode(payload).map_err(|error| CallError::Refused(error.to_string()))
+}
+
+fn respond(message: &impl Message) -> CallStream {
+    futures::stream::iter([Ok(Bytes::from(message.encode_to_vec()))]).boxed()
+}
+
+struct Service {
+    interceptor: CallInterceptor,
+    consensus: Consensus,
+    contact: watch::Receiver<Contact>,
+    is_stopping: watch::Receiver<bool>,
+    streams: Arc<Streams>,
+}
+
+impl Service {
+    async fn authorize<T>(
+        &self,
+        method: &str,
+        request: &Request<T>,
+    ) -> Result<Context, tonic::Status> {
+        let context = self.interceptor.admin_context(method, request).await?;
+        if request.metadata().contains_key("impersonate-user") {
+            let status = Status::new(
+                Reason::Forbidden,
+                "an upgrade cannot be run by impersonation",
+            );
+            context.audit.complete_with(Err(&status));
+            return Err(to_tonic(&status));
+        }
+        Ok(context)
+    }
+
+    async fn call_peer<T: Message + Default>(
+        &self,
+        replica: ReplicaId,
+        method: &'static str,
+        request: &impl Message,
+    ) -> Result<T, CallError> {
+        let mut responses = self
+            .consensus
+            .call(replica, method, request.encode_to_vec().into())
+            .await?;
+        let empty = || CallError::Unreachable("the response is empty".into());
+        decode(responses.next().await.ok_or_else(empty)??)
+    }
+
+    async fn list(&self, request: &ListProcessesRequest) -> ListProcessesResponse {
+        let ask = |member: kontiki_replication::Member| async move {
+            let list = self.call_peer::<ListProcessesResponse>(member.id, LIST, request);
+            let (reach, mut processes) = match timeout(LIST_TIMEOUT, list).await {
+                Ok(Ok(list)) => (ProcessReach::Connected, list.processes),
+                Ok(Err(CallError::UnknownMethod(_))) => (ProcessReach::Outdated, Vec::new()),
+                _ => (ProcessReach::Away, Vec::new()),
+            };
+            if request.name.is_empty() || request.name == member.name {
+                processes.push(Process {
+                    role: ProcessRole::Replica.into(),
+                    name: member.name,
+                    reach: reach.into(),
+                    ..Process::default()
+                });
+            }
+            processes
+                .iter_mut()
+                .for_each(|it| it.replica_id = member.id);
+            processes
+        };
+        let lists = join_all(self.consensus.members().into_iter().map(ask)).await;
+        ListProcessesResponse {
+            processes: without_duplicates(lists.into_iter().flatten().collect()),
+        }
+    }
+
+    async fn call(&self, call: &CallProcessRequest) -> Result<ProcessResponse, Status> {
+        let process = call
+            .process
+            .as_ref()
+            .ok_or_else(|| Status::bad_request("the request names no process"))?;
+        let response = self.call_peer(process.replica_id, CALL, call).await;
+        let response: ProcessResponse = response.map_err(|error| call_error(&error))?;
+        if response.error.is_empty() {
+            Ok(response)
+        } else {
+            Err(Status::bad_request(response.error))
+        }
+    }
+}
+
+/// Keeps the youngest stream of each agent and gateway, and sorts by role and name.
+fn without_duplicates(mut processes: Vec<Process>) -> Vec<Process> {
+    processes.sort_by_key(|it| (it.reach() != ProcessReach::Connected, it.connected_ms));
+    let mut unique = BTreeMap::new();
+    for process in processes {
+        // Nothing forces the names of replicas to differ.
+        let id = (process.role() == ProcessRole::Replica).then_some(process.replica_id);
+        unique
+            .entry((process.role, process.name.clone(), id))
+            .or_insert(process);
+    }
+    unique.into_values().collect()
+}
+
+/// The process that a certificate belongs to.
+fn process_of(user: &User) -> Option<(ProcessRole, String)> {
+    let kinds = [
+        (ProcessRole::Node, NODES, NODE_PREFIX),
+        (ProcessRole::Gateway, GATEWAYS, GATEWAY_PREFIX),
+    ];
+    kinds.into_iter().find_map(|(role, group, prefix)| {
+        let name = user
+            .name
+            .strip_prefix(prefix)
+            .filter(|_| user.is_in(group))?;
+        Some((role, name.to_owned()))
+    })
+}
+
+/// A request as the audit log shows it.
+fn describe(action: Option<&Action>) -> String {
+    match action {
+        Some(Action::GetStatus(_)) => "status".to_owned(),
+        Some(Action::Receive(part)) => format!("receive {:.64} at {}", part.sha256, part.offset),
+        Some(Action::Check(check)) => format!("check {:.64}", check.sha256),
+        Some(Action::Begin(begin)) => {
+            format!("begin {:.64} as trial {:.64}", begin.sha256, begin.trial_id)
+        }
+        Some(Action::Confirm(confirm)) => format!("confirm trial {:.64}", confirm.trial_id),
+        Some(Action::Finish(finish)) if finish.install => "finish and install".to_owned(),
+        Some(Action::Finish(_)) => "finish".to_owned(),
+        None => "unknown".to_owned(),
+    }
+}
+
+#[tonic::async_trait]
+impl UpgradeService for Service {
+    type ServeRequestsStream = BoxStream<'static, Result<ProcessRequest, tonic::Status>>;
+
+    async fn list_processes(
+        &self,
+        request: Request<ListProcessesRequest>,
+    ) -> RpcResult<ListProcessesResponse> {
+        let method = "/kontiki.cluster.v1.UpgradeService/ListProcesses";
+        let context = self.authorize(method, &request).await?;
+        let list = async { Ok(self.list(request.get_ref()).await) };
+        self.interceptor
+            .unary(&context, &RequestAttributes::call(method), list)
+            .await
+    }
+
+    async fn call_process(
+        &self,
+        request: Request<CallProcessRequest>,
+    ) -> RpcResult<ProcessResponse> {
+        let method = "/kontiki.cluster.v1.UpgradeService/CallProcess";
+        let context = self.authorize(method, &request).await?;
+        let mut call = request.into_inner();
+        let inner = call.request.get_or_insert_default();
+        inner.user.clone_from(&context.user.name);
+        context.audit.annotate("kontiki.io/upgrade-request", || {
+            describe(inner.action.as_ref())
+        });
+        if let Some(process) = &call.process {
+            let role = process
+                .role()
+                .as_str_name()
+                .trim_start_matches("PROCESS_ROLE_");
+            let name = || format!("{}/{:.253}", role.to_lowercase(), process.name);
+            context.audit.annotate("kontiki.io/upgrade-process", name);
+        }
+        self.interceptor
+            .unary(&context, &RequestAttributes::call(method), self.call(&call))
+            .await
+    }
+
+    async fn serve_requests(
+        &self,
+        request: Request<Streaming<ProcessResponse>>,
+    ) -> RpcResult<Self::ServeRequestsStream> {
+        let now_unix_ms = self.interceptor.api.options().clock.unix_ms();
+        let user = request
+            .extensions()
+            .get::<PeerCert>()
+            .and_then(|cert| user_of_cert(&cert.0, now_unix_ms));
+        let Some(process) = user.as_ref().and_then(process_of) else {
+            let message = "this call requires the certificate of a node or a gateway";
+            return Err(to_tonic(&Status::new(Reason::Forbidden, message)));
+        };
+        let (mut contact, mut is_stopping) = (self.contact.clone(), self.is_stopping.clone());
+        if *is_stopping.borrow() {
+            return Err(tonic::Status::unavailable("this replica is stopping"));
+        }
+        // Commands cannot reach a replica that is cut off, so its processes must go elsewhere.
+        let end = async move {
+            tokio::select! {
+                _ = contact.wait_for(|it| *it == Contact::Lost) => {}
+                _ = is_stopping.wait_for(|it| *it) => {}
+            }
+        };
+        let requests = self
+            .streams
+            .open(process, request.into_inner().boxed(), end);
+        Ok(Response::new(requests.map(Ok).boxed()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn stream_belongs_to_the_process_in_the_certificate() {
+        let process = |name: &str, group: &str| {
+            process_of(&User {
+                name: name.into(),
+                groups: vec![group.into()],
+                ..User::default()
+            })
+        };
+        assert_eq!(
+            process("system:node:a", NODES),
+            Some((ProcessRole::Node, "a".into()))
+        );
+        assert_eq!(
+            process("system:kontiki:gateway:a", GATEWAYS),
+            Some((ProcessRole::Gateway, "a".into()))
+        );
+        assert_eq!(process("system:node:a", GATEWAYS), None);
+        assert_eq!(process("anna", NODES), None);
+    }
+
+    #[test]
+    fn youngest_stream_of_a_process_is_listed() {
+        let gateway = |reach: ProcessReach, connected_ms| Process {
+            role: ProcessRole::Gateway.into(),
+            reach: reach.into(),
+            connected_ms,
+            ..Process::default()
+        };
+        let young = gateway(ProcessReach::Connected, 5);
+        let all = vec![
+            gateway(ProcessReach::Outdated, 0),
+            gateway(ProcessReach::Connected, 90),
+            young.clone(),
+        ];
+        assert_eq!(without_duplicates(all), [young]);
+    }
+}
