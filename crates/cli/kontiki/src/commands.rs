@@ -25,6 +25,7 @@ pub mod status;
 pub mod token;
 pub mod undo;
 pub mod up;
+pub mod upgrade;
 pub mod version;
 
 /// Kontiki: a highly available container orchestrator that speaks the Kubernetes API.
@@ -71,6 +72,8 @@ enum Command {
     Token(token::Args),
     /// Save, restore and inspect snapshots
     Snapshot(snapshot::Args),
+    /// Take all replicas, gateways and nodes to a new binary, one at a time
+    Upgrade(upgrade::Args),
     /// Show and rotate the keys of encryption at rest
     Encryption(encryption::Args),
     /// Copy images to nodes without a registry
@@ -109,6 +112,7 @@ impl Cli {
             Command::Member(args) => block_on(member::run(args)),
             Command::Token(args) => block_on(token::run(args)),
             Command::Snapshot(args) => block_on(snapshot::run(args)),
+            Command::Upgrade(args) => block_on(upgrade::run(args)),
             Command::Encryption(args) => block_on(encryption::run(args)),
             Command::Image(args) => block_on(image::run(args)),
             Command::Certificates(args) => block_on(certificates::run(args)),

@@ -42,7 +42,9 @@ pub fn load_config<T: DeserializeOwned + Default>(path: Option<&Path>) -> Result
 /// Prepares a long-running process. It detaches from the terminal if `kontiki up` started it, and raises the limit of open files,
 /// because each connection takes one and shells and systemd default to 1,024.
 pub fn init() -> Result<()> {
-    if std::env::var_os(DETACHED).is_some() {
+    // After an upgrade, the process has its own session already.
+    let is_detached = nix::unistd::getsid(None) == Ok(nix::unistd::getpid());
+    if std::env::var_os(DETACHED).is_some() && !is_detached {
         nix::unistd::setsid().context("failed to detach from the terminal")?;
     }
     // Service managers and logrotate send SIGHUP to ask for a reload, and reloadable files are watched anyway. Tokio's handler

@@ -18,11 +18,13 @@ use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::AgentConfig;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::docker;
+use kontiki_network::handover;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
 use kontiki_server::process;
 use tokio::sync::watch;
 
+use super::upgrade::process as upgrade;
 use crate::daemon::{self, JoinArgs};
 use crate::preflight;
 
@@ -94,6 +96,14 @@ pub struct Args {
 /// Runs until SIGTERM. Containers keep running.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
+    if args.hollow.is_none() {
+        upgrade::launch(
+            &args.config,
+            &args.data_dir,
+            AgentConfig::default().data_dir,
+        )
+        .await?;
+    }
     let (cleanup, purge) = (args.cleanup, args.purge);
     let kubeconfig = args.kubeconfig.clone();
     let mut config = merge(args)?;
@@ -128,14 +138,30 @@ pub async fn run(args: Args) -> Result<()> {
     }
     check_root()?;
     docker::check(&config.docker_host).await?;
+    upgrade::run(
+        &config.data_dir,
+        config.remote_upgrade,
+        serve(&config, node),
+    )
+    .await
+}
+
+async fn serve(config: &AgentConfig, node: Node) -> Result<()> {
     let renewing = renewal::renew_node_certificate(
         config.data_dir.join("pki"),
         node.replicas.clone(),
         node.tls.clone(),
-        kontiki_join::Rejoin::node(&config, node.replicas.clone()),
+        kontiki_join::Rejoin::node(config, node.replicas.clone()),
     );
     let renewal_task = spawn(TaskKind::Housekeeping, renewing);
+    let upgrades = kontiki_upgrade::serve_requests(
+        node.replicas.clone(),
+        certificate_files(config),
+        handover::is_serving,
+    );
+    let upgrade_task = spawn(TaskKind::Housekeeping, upgrades);
     let result = Agent::run(node, shutdown_flag()?).await;
+    upgrade_task.abort();
     renewal_task.abort();
     result.context("the agent failed")
 }
@@ -198,11 +224,15 @@ fn merge(args: Args) -> Result<AgentConfig> {
     Ok(config)
 }
 
-fn node(config: &AgentConfig) -> Result<Node> {
-    let cert_files = CertificateFiles {
+fn certificate_files(config: &AgentConfig) -> CertificateFiles {
+    CertificateFiles {
         dir: config.data_dir.join("pki"),
         name: "node",
-    };
+    }
+}
+
+fn node(config: &AgentConfig) -> Result<Node> {
+    let cert_files = certificate_files(config);
     let Some(credentials) = cert_files.load()? else {
         bail!(
             "this node has no certificate in {}; join with --join and --token-file (see `kontiki token create`)",

@@ -7,6 +7,7 @@ use anyhow::Result;
 use kontiki_config::GatewayConfig;
 use kontiki_server::gateway;
 
+use super::upgrade::process as upgrade;
 use crate::daemon::{self, JoinArgs};
 use crate::preflight;
 
@@ -40,9 +41,16 @@ pub struct Args {
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
+    upgrade::launch(
+        &args.config,
+        &args.data_dir,
+        GatewayConfig::default().data_dir,
+    )
+    .await?;
     let config = merge(args)?;
     preflight::gateway(&config).start("kontiki-gateway")?;
-    gateway::run(config.complete()?).await
+    let (data_dir, is_enabled) = (config.data_dir.clone(), config.remote_upgrade);
+    upgrade::run(&data_dir, is_enabled, gateway::run(config.complete()?)).await
 }
 
 fn merge(args: Args) -> Result<GatewayConfig> {

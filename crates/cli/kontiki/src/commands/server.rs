@@ -7,6 +7,7 @@ use anyhow::{Result, anyhow};
 use kontiki_config::ServerConfig;
 use kontiki_consensus::StartError;
 
+use super::upgrade::process as upgrade;
 use crate::daemon::{self, JoinArgs};
 use crate::preflight;
 
@@ -61,14 +62,25 @@ pub struct Args {
 /// Runs until SIGTERM.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
+    upgrade::launch(
+        &args.config,
+        &args.data_dir,
+        ServerConfig::default().data_dir,
+    )
+    .await?;
     let config_file = args.config.clone();
     let config = merge(args)?;
     preflight::server(&config).start("kontiki-server")?;
     let config = config.complete()?;
     let data_dir = config.data_dir.clone();
-    kontiki_server::run(config, super::version::BUILD)
-        .await
-        .map_err(|error| with_salvage_advice(error, &data_dir, config_file.as_deref()))
+    let is_enabled = config.remote_upgrade;
+    upgrade::run(
+        &data_dir,
+        is_enabled,
+        kontiki_server::run(config, super::version::BUILD),
+    )
+    .await
+    .map_err(|error| with_salvage_advice(error, &data_dir, config_file.as_deref()))
 }
 
 /// The storage error recommends replacing a replica with a damaged log. For a cluster's only replica, that would lose all data.

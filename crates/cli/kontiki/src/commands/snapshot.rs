@@ -93,7 +93,11 @@ pub async fn run(args: Args) -> Result<()> {
     }
 }
 
-async fn save(kubeconfig: &KubeconfigArgs, target: &Path, keep: Option<u16>) -> Result<()> {
+pub(super) async fn save(
+    kubeconfig: &KubeconfigArgs,
+    target: &Path,
+    keep: Option<u16>,
+) -> Result<()> {
     let is_dir = target.is_dir();
     if target.starts_with("s3://") {
         bail!("this command saves to a file; for S3, add a [backup] table to the replicas' config");

@@ -1,0 +1,308 @@
+//! The command's calls to a cluster whose replicas restart under it: each failure leads to a new connection.
+
+use std::cell::RefCell;
+use std::fmt;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kontiki_client::api::ApiClient;
+use kontiki_client::grpc::{self, AuthorizedChannel};
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_proto::cluster::cluster_service_client::ClusterServiceClient;
+use kontiki_proto::cluster::process_request::Action;
+use kontiki_proto::cluster::upgrade_service_client::UpgradeServiceClient;
+use kontiki_proto::cluster::{
+    CallProcessRequest, GetProcessStatus, GetStatusRequest, GetStatusResponse,
+    ListProcessesRequest, Process, ProcessReach, ProcessRequest, ProcessResponse, ProcessRole,
+    ProcessStatus, TransferLeadershipRequest,
+};
+use serde_json::Value;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::Code;
+
+/// The number of processes that are asked a short question at the same time.
+pub const CONCURRENT_CALLS: usize = 16;
+/// The pause before a call or a check is repeated.
+pub const POLL: Duration = Duration::from_millis(100);
+/// How long the cluster may be unavailable for a call.
+pub const PATIENCE: Duration = Duration::from_secs(60);
+/// The time limits of one attempt: for a question, and for a call that moves or reads a binary.
+const SHORT_CALL: Duration = Duration::from_secs(15);
+const LONG_CALL: Duration = Duration::from_secs(65);
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// Repeating the call would not help.
+    #[error("{0}")]
+    Refused(String),
+    #[error("{0}")]
+    Unavailable(String),
+}
+
+impl From<tonic::Status> for Error {
+    fn from(status: tonic::Status) -> Self {
+        let message = status.message().to_owned();
+        match status.code() {
+            Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated => Self::Refused(message),
+            // Another replica may be new enough.
+            Code::Unimplemented => Self::Unavailable(
+                "the kubeconfig's server is a gateway, or too old for `kontiki upgrade`; use the kubeconfig of a replica, or upgrade by hand once (docs/upgrades.md)".into(),
+            ),
+            _ => Self::Unavailable(message),
+        }
+    }
+}
+
+impl From<anyhow::Error> for Error {
+    fn from(error: anyhow::Error) -> Self {
+        Self::Unavailable(format!("{error:#}"))
+    }
+}
+
+/// A replica, gateway or node, and the way to it.
+#[derive(Debug)]
+pub struct Target(RefCell<Process>);
+
+impl Target {
+    pub fn new(process: Process) -> Self {
+        Self(RefCell::new(process))
+    }
+
+    pub fn role(&self) -> ProcessRole {
+        self.0.borrow().role()
+    }
+
+    pub fn role_name(&self) -> &'static str {
+        match self.role() {
+            ProcessRole::Replica => "replica",
+            ProcessRole::Gateway => "gateway",
+            ProcessRole::Node => "node",
+            ProcessRole::Unspecified => "process",
+        }
+    }
+
+    pub fn name(&self) -> String {
+        self.0.borrow().name.clone()
+    }
+
+    pub fn is_replica(&self) -> bool {
+        self.role() == ProcessRole::Replica
+    }
+
+    pub fn is_replica_with_id(&self, id: u64) -> bool {
+        self.is_replica() && self.0.borrow().replica_id == id
+    }
+
+    /// Whether a value of `--only` names this process.
+    pub fn matches(&self, pattern: &str) -> bool {
+        pattern == self.role_name() || pattern == self.to_string()
+    }
+
+    pub fn is_selected(&self, only: &[String]) -> bool {
+        only.is_empty() || only.iter().any(|pattern| self.matches(pattern))
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = kontiki_io::output::single_line(&self.name());
+        out.pad(&format!("{}/{name}", self.role_name()))
+    }
+}
+
+struct Clients {
+    cluster: grpc::Cluster,
+    upgrades: UpgradeServiceClient<AuthorizedChannel>,
+    rest: ApiClient,
+}
+
+pub struct Cluster {
+    kubeconfig: KubeconfigArgs,
+    clients: RefCell<Option<Rc<Clients>>>,
+}
+
+impl Cluster {
+    pub fn new(kubeconfig: KubeconfigArgs) -> Self {
+        Self {
+            kubeconfig,
+            clients: RefCell::default(),
+        }
+    }
+
+    async fn connect(&self) -> anyhow::Result<Rc<Clients>> {
+        let config = self.kubeconfig.load_with_failover().await?;
+        let channel = grpc::authorize(grpc::channel(&config).await?, &config)?;
+        Ok(Rc::new(Clients {
+            cluster: ClusterServiceClient::with_origin(channel.clone(), config.server.parse()?),
+            upgrades: UpgradeServiceClient::with_origin(channel, config.server.parse()?),
+            rest: ApiClient::new(&config)?,
+        }))
+    }
+
+    async fn attempt<T>(
+        &self,
+        limit: Duration,
+        call: impl AsyncFnOnce(&Clients) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let attempt = async {
+            let clients = self.clients.borrow().clone();
+            let clients = match clients {
+                Some(clients) => clients,
+                None => self.connect().await?,
+            };
+            self.clients.replace(Some(clients.clone()));
+            call(&clients).await
+        };
+        let timed_out = |_| {
+            Err(Error::Unavailable(format!(
+                "no answer within {} s",
+                limit.as_secs()
+            )))
+        };
+        let result = timeout(limit, attempt).await.unwrap_or_else(timed_out);
+        if matches!(result, Err(Error::Unavailable(_))) {
+            self.clients.take();
+        }
+        result
+    }
+
+    /// The processes of this name, or all.
+    pub async fn list(&self, name: &str) -> Result<Vec<Process>, Error> {
+        let request = ListProcessesRequest {
+            name: name.to_owned(),
+        };
+        self.attempt(SHORT_CALL, async |clients| {
+            Ok(clients
+                .upgrades
+                .clone()
+                .list_processes(request)
+                .await?
+                .into_inner()
+                .processes)
+        })
+        .await
+    }
+
+    pub async fn health(&self) -> Result<GetStatusResponse, Error> {
+        self.attempt(SHORT_CALL, async |clients| {
+            Ok(clients
+                .cluster
+                .clone()
+                .get_status(GetStatusRequest {})
+                .await?
+                .into_inner())
+        })
+        .await
+    }
+
+    pub async fn transfer_leadership(&self) -> Result<(), Error> {
+        self.attempt(SHORT_CALL, async |clients| {
+            let mut cluster = clients.cluster.clone();
+            let transferred = cluster
+                .transfer_leadership(TransferLeadershipRequest { id: 0 })
+                .await;
+            // A refusal only describes the moment.
+            transferred
+                .map(drop)
+                .map_err(|status| Error::Unavailable(status.message().to_owned()))
+        })
+        .await
+    }
+
+    /// Sends a REST request. Returns `None` if there is no such object.
+    pub async fn rest(
+        &self,
+        method: &str,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<Option<Value>, Error> {
+        let body = body.map(Value::to_string).unwrap_or_default();
+        self.attempt(SHORT_CALL, async |clients| {
+            let response = clients
+                .rest
+                .send_with(method, path, &[], body.into())
+                .await?;
+            match response.json() {
+                Ok(object) => Ok(Some(object)),
+                Err(_) if response.code == 404 && method == "GET" => Ok(None),
+                Err(error) if matches!(response.code, 400 | 401 | 403 | 422) => {
+                    Err(Error::Refused(error.to_string()))
+                }
+                Err(error) => Err(error.into()),
+            }
+        })
+        .await
+    }
+
+    pub async fn visit_nodes(&self, visit: impl FnMut(&Value)) -> Result<(), Error> {
+        self.attempt(LONG_CALL, async |clients| {
+            Ok(clients.rest.list("/api/v1/nodes", visit).await?)
+        })
+        .await
+    }
+
+    pub async fn call(&self, target: &Target, action: Action) -> Result<ProcessResponse, Error> {
+        let limit = match action {
+            Action::Receive(_) | Action::Check(_) | Action::Finish(_) => LONG_CALL,
+            Action::GetStatus(_) | Action::Begin(_) | Action::Confirm(_) => SHORT_CALL,
+        };
+        let request = CallProcessRequest {
+            process: Some(target.0.borrow().clone()),
+            request: Some(ProcessRequest {
+                user: String::new(),
+                action: Some(action),
+            }),
+        };
+        let call = async |clients: &Clients| {
+            Ok(clients
+                .upgrades
+                .clone()
+                .call_process(request)
+                .await?
+                .into_inner())
+        };
+        let result = self.attempt(limit, call).await;
+        // An agent or gateway may have moved to another replica.
+        if matches!(result, Err(Error::Unavailable(_))) && !target.is_replica() {
+            let mut listed = self.list(&target.name()).await.into_iter().flatten();
+            if let Some(moved) = listed
+                .find(|it| it.role() == target.role() && it.reach() == ProcessReach::Connected)
+            {
+                target.0.replace(moved);
+            }
+        }
+        result
+    }
+
+    pub async fn call_patiently(
+        &self,
+        target: &Target,
+        action: Action,
+        patience: Duration,
+    ) -> Result<ProcessResponse, Error> {
+        retry(patience, async || self.call(target, action.clone()).await).await
+    }
+
+    pub async fn status(&self, target: &Target) -> Result<ProcessStatus, Error> {
+        let response = self
+            .call(target, Action::GetStatus(GetProcessStatus {}))
+            .await?;
+        response
+            .status
+            .ok_or_else(|| Error::Refused("it did not tell its status".into()))
+    }
+}
+
+/// Repeats a call for as long as it is unavailable and the patience lasts.
+pub async fn retry<T>(
+    patience: Duration,
+    mut call: impl AsyncFnMut() -> Result<T, Error>,
+) -> Result<T, Error> {
+    let deadline = Instant::now() + patience;
+    loop {
+        match call().await {
+            Err(Error::Unavailable(_)) if Instant::now() < deadline => sleep(POLL).await,
+            result => return result,
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! What `server`, `agent` and `gateway` do so that they can be upgraded.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::Result;
+use kontiki_upgrade::{Build, Upgrader};
+use serde::Deserialize;
+
+/// Describes this binary to whoever searches its file. `storeFormat` must be what replicas write to `store/format`.
+const MARKER: &str = concat!(
+    r#"kontiki-build:{"storeFormat":1,"version":""#,
+    env!("KONTIKI_VERSION"),
+    "\"}\0"
+);
+
+/// The one key of a config that every version understands, whatever else is there.
+#[derive(Deserialize)]
+#[serde(rename_all = "kebab-case")]
+struct Location {
+    data_dir: Option<PathBuf>,
+}
+
+/// Returns if this binary is the one to run, given the flags `--config` and `--data-dir`. An upgrade may have chosen another.
+pub async fn launch(
+    config: &Option<PathBuf>,
+    data_dir: &Option<PathBuf>,
+    default: PathBuf,
+) -> Result<()> {
+    let configured = match (data_dir, config) {
+        (None, Some(config)) => kontiki_config::load::<Location>(config)?.data_dir,
+        _ => data_dir.clone(),
+    };
+    Ok(kontiki_upgrade::launch(&configured.unwrap_or(default)).await?)
+}
+
+/// Runs the work of a process whose config has been checked. `is_enabled` is the key `remote-upgrade`.
+pub async fn run(
+    data_dir: &Path,
+    is_enabled: Option<bool>,
+    work: impl Future<Output = Result<()>>,
+) -> Result<()> {
+    if kontiki_upgrade::is_rehearsal() {
+        return Ok(());
+    }
+    Upgrader::new(data_dir, own_build(), is_enabled.unwrap_or(true))?
+        .run(work)
+        .await
+}
+
+fn own_build() -> Build {
+    // An optimizer must not take the marker apart.
+    Build::find(std::hint::black_box(MARKER).as_bytes()).expect("the marker is well-formed")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn binary_describes_itself() {
+        let binary = kontiki_upgrade::Binary::inspect(&std::env::current_exe().unwrap()).unwrap();
+        assert_eq!(binary.build, own_build());
+        assert_eq!(binary.build.version, crate::commands::version::CLIENT);
+    }
+}

@@ -1,0 +1,92 @@
+//! Finds the processes of a cluster, and asks each for its status.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use kontiki_client::json::{text, true_condition};
+use kontiki_proto::cluster::{Process, ProcessReach, ProcessRole, ProcessStatus};
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{CONCURRENT_CALLS, Cluster, Error, PATIENCE, Target, retry};
+
+/// How long processes are waited for that may be restarting or reconnecting. Their longest back-off is 10 s.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(12);
+const PAUSE: Duration = Duration::from_millis(300);
+
+pub struct Found {
+    pub target: Target,
+    pub status: Result<ProcessStatus, Absence>,
+}
+
+/// Why a process takes no part.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Absence {
+    #[error("it is too old for this command and needs an upgrade by hand")]
+    Outdated,
+    #[error("it is not ready")]
+    NotReady,
+    #[error("{0}")]
+    Unreachable(String),
+}
+
+/// All replicas, then gateways, then nodes. Only those that `only` selects are waited for.
+pub async fn find(cluster: &Cluster, only: &[String]) -> Result<Vec<Found>, Error> {
+    let deadline = Instant::now() + RECONNECT_TIMEOUT;
+    loop {
+        let found = retry(PATIENCE, async || look(cluster).await).await?;
+        let is_settled = |it: &Found| it.status.is_ok() || !it.target.is_selected(only);
+        if found.iter().all(is_settled) || Instant::now() >= deadline {
+            return Ok(found);
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+async fn look(cluster: &Cluster) -> Result<Vec<Found>, Error> {
+    let mut is_ready = BTreeMap::new();
+    let visit = |node: &_| {
+        let (name, ready) = readiness(node);
+        is_ready.insert(name, ready);
+    };
+    cluster.visit_nodes(visit).await?;
+    let listed = cluster.list("").await?.into_iter();
+    let (nodes, mut processes): (Vec<Process>, Vec<Process>) =
+        listed.partition(|it| it.role() == ProcessRole::Node);
+    let mut connected: BTreeMap<String, Process> =
+        nodes.into_iter().map(|it| (it.name.clone(), it)).collect();
+    // A node that is ready without being connected for upgrades does not know them.
+    processes.extend(is_ready.keys().map(|name| {
+        connected.remove(name).unwrap_or_else(|| Process {
+            role: ProcessRole::Node.into(),
+            name: name.clone(),
+            reach: ProcessReach::Outdated.into(),
+            ..Process::default()
+        })
+    }));
+    let ask = async |process: Process| {
+        let is_down = process.role() == ProcessRole::Node && !is_ready[&process.name];
+        let (reach, target) = (process.reach(), Target::new(process));
+        let status = match reach {
+            _ if is_down => Err(Absence::NotReady),
+            ProcessReach::Outdated => Err(Absence::Outdated),
+            ProcessReach::Connected => match cluster.status(&target).await {
+                Ok(status) if status.ready && !status.restarting => Ok(status),
+                Ok(_) => Err(Absence::NotReady),
+                Err(error) => Err(Absence::Unreachable(error.to_string())),
+            },
+            _ => Err(Absence::Unreachable("it does not respond".into())),
+        };
+        Found { target, status }
+    };
+    let found = futures::stream::iter(processes).map(&ask);
+    Ok(found.buffered(CONCURRENT_CALLS).collect().await)
+}
+
+/// The name of a Node, and whether it is ready.
+pub fn readiness(node: &serde_json::Value) -> (String, bool) {
+    (
+        text(&node["metadata"]["name"]).to_owned(),
+        true_condition(node, "Ready").is_some(),
+    )
+}
