@@ -21,4 +21,5 @@ mod safe_output;
 mod snapshot;
 mod token_file;
 mod tracing;
+mod upgrade;
 mod watch;

@@ -26,4 +26,5 @@ mod rolling_update;
 mod run_once;
 mod runtime_class;
 mod streams;
+mod upgrade;
 mod workload;

@@ -86,6 +86,11 @@ pub fn node_port(port: u16) -> String {
 
 /// Sends one GET on a new connection, and returns the body of a 200 response.
 pub async fn get(address: &str) -> Option<String> {
+    get_within(std::time::Duration::from_secs(5), address).await
+}
+
+/// Like `get`, with another time limit.
+pub async fn get_within(limit: std::time::Duration, address: &str) -> Option<String> {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let request = async {
         let mut stream = tokio::net::TcpStream::connect(address).await?;
@@ -96,7 +101,6 @@ pub async fn get(address: &str) -> Option<String> {
         stream.read_to_string(&mut response).await?;
         std::io::Result::Ok(response)
     };
-    let limit = std::time::Duration::from_secs(5);
     let response = tokio::time::timeout(limit, request).await.ok()?.ok()?;
     let (head, body) = response.split_once("\r\n\r\n")?;
     head.starts_with("HTTP/1.1 200").then(|| body.to_owned())

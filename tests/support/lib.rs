@@ -6,12 +6,14 @@ mod cluster;
 mod gateway;
 mod kubectl;
 mod process;
+mod upgrade;
 mod wait;
 
 pub use cluster::LocalCluster;
 pub use gateway::Gateway;
 pub use kubectl::Kubectl;
 pub use process::{KillOnDrop, free_address, run_checked};
+pub use upgrade::NewBinary;
 pub use wait::{eventually, eventually_within, wait_for_readyz};
 
 /// The API path of the ConfigMaps in the `default` namespace.
