@@ -7,6 +7,7 @@ mod gateway;
 mod host;
 mod kubectl;
 mod process;
+mod upgrade;
 mod wait;
 
 pub use cluster::LocalCluster;
@@ -14,6 +15,7 @@ pub use gateway::Gateway;
 pub use host::FakeHost;
 pub use kubectl::Kubectl;
 pub use process::{KillOnDrop, free_address, run_checked};
+pub use upgrade::NewBinary;
 pub use wait::{eventually, eventually_within, wait_for_readyz};
 
 /// The API path of the ConfigMaps in the `default` namespace.

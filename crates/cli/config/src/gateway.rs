@@ -27,6 +27,8 @@ pub struct GatewayConfig {
     pub dashboard: bool,
     /// Join with a token, unless the gateway already has a certificate.
     pub join: Option<JoinConfig>,
+    /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
+    pub remote_upgrade: Option<bool>,
     pub log: String,
 }
 
@@ -40,6 +42,7 @@ impl Default for GatewayConfig {
             hosts: Vec::new(),
             dashboard: true,
             join: None,
+            remote_upgrade: None,
             log: "info".into(),
         }
     }

@@ -19,6 +19,7 @@ mod readiness;
 mod renew;
 mod runtime;
 mod setting;
+mod upgrades;
 
 use std::sync::Arc;
 
@@ -246,6 +247,14 @@ fn all_routers(
     let joins = Arc::new(joins);
     let replica = consensus.clone();
     let backups = kontiki_grpc::backup_service(api.clone(), move || backup::status_of(&replica));
+    let upgrades = kontiki_grpc::upgrades::service(
+        api.clone(),
+        consensus.clone(),
+        contact.clone(),
+        dispatcher.is_stopping(),
+        joins.clone(),
+        upgrades::own_handler(),
+    );
     let grpc = kontiki_grpc::routes(
         api.clone(),
         consensus.clone(),
@@ -260,6 +269,7 @@ fn all_routers(
     let grpc = grpc
         .add_service(kontiki_grpc::replica_service(directory.list.clone()))
         .add_service(dispatcher.service(api.clone()))
+        .add_service(upgrades)
         .add_service(gateways);
     let grpc = kontiki_grpc::require_leader(grpc.into_axum_router(), contact.clone());
     let grpc = kontiki_grpc::require_authentication(grpc, api.clone());
