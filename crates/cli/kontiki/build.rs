@@ -1,17 +1,18 @@
-//! Embeds the commit in the binary, for `/version` and `kontiki version`.
-//!
-//! Release builds also pack relative relocations (DT_RELR). Unpacked, they take 2.8 MB that the loader reads, and so keeps
-//! resident, in every process. Packing needs glibc 2.36 (Debian 12) and GNU ld 2.38: mold, which links everything else, omits
-//! the version dependency that glibc requires of such a binary.
+//! Embeds the commit in the binary, for `/version` and `kontiki version`, and links the allocator's settings into it.
+
+const MALLOC_CONF: &str = "src/malloc_conf.c";
 
 fn main() {
     println!("cargo:rerun-if-changed=build.rs");
     embed_commit();
-    let target = |what: &str| std::env::var(format!("CARGO_CFG_TARGET_{what}")).unwrap_or_default();
-    let is_release = std::env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    if is_release && (target("OS"), target("ENV")) == ("linux".into(), "gnu".into()) {
-        println!("cargo:rustc-link-arg-bins=-fuse-ld=bfd");
-        println!("cargo:rustc-link-arg-bins=-Wl,-z,pack-relative-relocs");
+    link_malloc_conf();
+}
+
+/// Links an object file, not a library: jemalloc has a weak definition of the variable, so the linker would not search for ours.
+fn link_malloc_conf() {
+    println!("cargo:rerun-if-changed={MALLOC_CONF}");
+    for object in cc::Build::new().file(MALLOC_CONF).compile_intermediates() {
+        println!("cargo:rustc-link-arg-bins={}", object.display());
     }
 }
 

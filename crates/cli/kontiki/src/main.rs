@@ -6,7 +6,7 @@ use clap::Parser as _;
 use kontiki_client::config::MALFORMED_TOKEN_PANIC;
 
 /// Also serves RocksDB's C++ code. With the system allocator, allocation takes a third of a write's CPU time
-/// (`docs/design/dependencies.md`).
+/// (`docs/design/dependencies.md`). Its settings are in `malloc_conf.c`.
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
