@@ -16,7 +16,12 @@ fn compile(source: &Path, name: &str) {
     println!("cargo::rerun-if-changed={}", dir.display());
     let rustc = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
     let out = PathBuf::from(std::env::var("OUT_DIR").expect("cargo sets it")).join(name);
+    // The programs run where Kontiki runs, which in a cross build is not this machine.
+    let target = std::env::var("TARGET").expect("cargo sets it");
+    let linker = std::env::var("RUSTC_LINKER").map(|linker| format!("-Clinker={linker}"));
     let status = Command::new(rustc)
+        .args(["--target", &target])
+        .args(linker)
         .args([
             "--edition=2024",
             "--crate-type=bin",
