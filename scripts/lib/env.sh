@@ -22,14 +22,20 @@ need_packages() {
     DEBIAN_FRONTEND=noninteractive apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null
 }
 
-# A compiler for Rust and for RocksDB, a fast linker, and a compiler cache.
+# shellcheck source=scripts/lib/rocksdb.sh
+. "$ROOT/scripts/lib/rocksdb.sh"
+
+# All that cargo needs to build for this machine.
 need_build_tools() {
-    need_packages build-essential ca-certificates clang libclang-dev curl git mold sccache
-    need_rust
+    need_compilers
     claim_target_dir
-    # RocksDB takes a quarter of an hour to compile; the cache brings it back in half a minute.
-    export RUSTC_WRAPPER=sccache
-    export SCCACHE_CACHE_SIZE=${SCCACHE_CACHE_SIZE:-10G}
+    need_rocksdb ""
+}
+
+# A compiler for Rust and for RocksDB, and a fast linker.
+need_compilers() {
+    need_packages build-essential ca-certificates clang libclang-dev curl git mold
+    need_rust
     export CARGO_TARGET_X86_64_UNKNOWN_LINUX_GNU_RUSTFLAGS="-C link-arg=-fuse-ld=mold"
     export CARGO_TARGET_AARCH64_UNKNOWN_LINUX_GNU_RUSTFLAGS="-C link-arg=-fuse-ld=mold"
 }
@@ -42,6 +48,12 @@ claim_target_dir() {
     find "$ROOT/crates" "$ROOT/tests" -name '*.rs' -exec touch {} +
     mkdir -p "$CARGO_TARGET_DIR"
     echo "$ROOT" >"$last"
+}
+
+# Prints the path of the binary that was built last, optimized or not.
+built_kontiki() {
+    local debug=$CARGO_TARGET_DIR/debug/kontiki release=$CARGO_TARGET_DIR/release/kontiki
+    if [ "$debug" -nt "$release" ]; then echo "$debug"; else echo "$release"; fi
 }
 
 # Rust as new as the workspace wants it: Debian's is older.
@@ -61,12 +73,13 @@ need_rust() {
 
 # A running Docker Engine; started here where nothing else does.
 need_docker() {
-    need_packages iproute2 iptables nftables
+    # Only root runs nodes on the machine itself.
+    [ "$(id -u)" != 0 ] || need_packages iproute2 iptables nftables
     docker info >/dev/null 2>&1 && return
     # Docker's own packages and Debian's exclude each other: an engine that is there stays.
     command -v dockerd >/dev/null || need_packages docker.io
     docker info >/dev/null 2>&1 && return
-    [ "$(id -u)" = 0 ] || die "no Docker Engine answers; start one, or run as root"
+    [ "$(id -u)" = 0 ] || die "no Docker Engine answers to $(id -un); start one and join the group docker, or run as root"
     say "starting Docker Engine (log: /var/log/kontiki-dockerd.log)"
     if [ -d /run/systemd/system ]; then
         systemctl start docker
