@@ -1,0 +1,124 @@
+# Makes the release files of a binary. Sourced by scripts/release, which sets ARCH, MACHINE, VERSION, WORK and OUT, and has put
+# the stripped binary at $WORK/usr/bin/kontiki.
+# shellcheck shell=bash disable=SC2153
+
+SUMMARY="Container orchestrator that speaks the Kubernetes API"
+
+# Lays out what the archive and the packages install below /usr.
+stage_files() {
+    local usr=$WORK/usr
+    mkdir -p "$usr"/lib/systemd/system "$usr"/share/{bash-completion/completions,zsh/site-functions,fish/vendor_completions.d}
+    cp -r "$ROOT"/cluster-configs/kontiki* "$usr/lib/systemd/system/"
+    run_kontiki completion bash >"$usr/share/bash-completion/completions/kontiki"
+    run_kontiki completion zsh >"$usr/share/zsh/site-functions/_kontiki"
+    run_kontiki completion fish >"$usr/share/fish/vendor_completions.d/kontiki.fish"
+    install -D -m 644 -t "$usr/share/doc/kontiki" "$ROOT"/{README.md,CHANGELOG.md,LICENSE}
+    install -D -m 644 -t "$usr/share/doc/kontiki/examples" "$ROOT"/cluster-configs/*.toml "$ROOT/scripts/sample/app.yaml"
+    third_party_licenses | gzip -n >"$usr/share/doc/kontiki/THIRD-PARTY-LICENSES.gz"
+    chmod -R u=rwX,go=rX "$usr"
+}
+
+run_kontiki() {
+    "${EMULATOR[@]}" "$WORK/usr/bin/kontiki" "$@"
+}
+
+# The licence files of the crates in the binary, and of the C and C++ libraries that they carry.
+third_party_licenses() {
+    local target=$MACHINE-unknown-linux-gnu folders crate license folder
+    folders=$(cargo metadata --locked --format-version 1 --filter-platform "$target" | grep -o '"manifest_path":"[^"]*"' | cut -d '"' -f 4)
+    cargo tree --locked -p kontiki --target "$target" --edges normal,no-proc-macro --prefix none --format '{p}|{l}' |
+        sed -n 's/ (\*)$//; s/^\([^ ]*\) v\([^ |]*\)|/\1-\2 /p' | sort -u | while read -r crate license; do
+        printf '\n======== %s: %s\n\n' "$crate" "$license"
+        folder=$(grep -F -m 1 "/$crate/Cargo.toml" <<<"$folders")
+        find "${folder%/*}" -maxdepth 3 -type f \( -iname 'licen[cs]e*' -o -iname 'copying*' -o -iname 'notice*' \) -print0 |
+            sort -z | xargs -0 -r cat
+    done
+}
+
+# Copies the staged files into a package's root, with units that name the package's binary.
+copy_for_package() {
+    mkdir -p "$1"
+    cp -al "$WORK/usr" "$1/"
+    find "$1/usr/lib/systemd" -type f -exec sed -i 's|/usr/local/bin/kontiki|/usr/bin/kontiki|g' {} +
+}
+
+# tar, with an output that depends only on the files' names, modes and contents.
+stable_tar() {
+    tar --create --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner "$@"
+}
+
+# Prints a template of packaging/ with its @NAMES@ filled in.
+fill_template() {
+    sed -e "s/@VERSION@/${VERSION/-/\~}/; s/@ARCH@/$ARCH/; s/@GLIBC@/$OLDEST_GLIBC/; s/@SUMMARY@/$SUMMARY/" \
+        -e "s/@SIZE@/$(du -sk --apparent-size "$WORK/usr" | cut -f 1)/" "$ROOT/packaging/$1"
+}
+
+make_tar() {
+    local name=kontiki-$VERSION-linux-$ARCH
+    stable_tar -C "$WORK" --transform "s|^usr|$name|" usr | gzip -n >"$WORK/out/$name.tar.gz"
+}
+
+make_deb() {
+    local root=$WORK/deb
+    copy_for_package "$root"
+    # Debian's zsh looks there.
+    mv "$root"/usr/share/zsh/{site-functions,vendor-completions}
+    mv "$root"/usr/share/doc/kontiki/{LICENSE,copyright}
+    install -D -m 755 -t "$root/DEBIAN" "$ROOT"/packaging/deb/{postinst,prerm,postrm}
+    fill_template deb/control >"$root/DEBIAN/control"
+    (cd "$root" && find usr -type f -print0 | sort -z | xargs -0 md5sum) >"$root/DEBIAN/md5sums"
+    dpkg-deb --root-owner-group -Zgzip -z6 --build "$root" "$WORK/out/kontiki_${VERSION}_$ARCH.deb" >/dev/null
+}
+
+make_rpm() {
+    local top=$WORK/rpm
+    copy_for_package "$top/files"
+    fill_template kontiki.spec >"$top/kontiki.spec"
+    rpmbuild --quiet -bb --target "$MACHINE-linux" --define "_topdir $top" --define "_dbpath $top/db" --define "_tmppath $top" \
+        --define "files_dir $top/files" "$top/kontiki.spec" >/dev/null
+    mv "$top/RPMS/$MACHINE"/*.rpm "$WORK/out/kontiki-$VERSION-1.$MACHINE.rpm"
+}
+
+# An archive as `docker save` writes it, with one layer: the binary, this machine's C library, and the public CAs.
+make_image() {
+    local root=$WORK/layer image=$WORK/image binary=$WORK/usr/bin/kontiki library loader layer config
+    need_packages ca-certificates
+    mkdir -p "$image" "$root"/{etc/ssl/certs,root,usr/bin,usr/share/doc/kontiki,var/lib/kontiki}
+    mkdir -m 1777 "$root/tmp"
+    ln "$binary" "$root/usr/bin/"
+    cp "$WORK"/usr/share/doc/kontiki/*LICENSE* "$root/usr/share/doc/kontiki/"
+    loader=$(LC_ALL=C readelf --program-headers "$binary" | sed -n 's/.*program interpreter: \(.*\)\]$/\1/p')
+    install -D "$("${PREFIX}gcc" -print-file-name="${loader##*/}")" "$root$loader"
+    for library in $(needed_libraries "$binary" | grep -v '^ld-linux'); do
+        install -D "$("${PREFIX}gcc" -print-file-name="$library")" "$root/lib/$MACHINE-linux-gnu/$library"
+    done
+    # Containers of Debian may leave it out.
+    [ ! -e /usr/share/doc/libc6/copyright ] || install -D -m 644 -t "$root/usr/share/doc/libc6" /usr/share/doc/libc6/copyright
+    # Not the machine's bundle, which may hold private CAs.
+    awk 1 /usr/share/ca-certificates/mozilla/*.crt >"$root/etc/ssl/certs/ca-certificates.crt"
+    echo 'root:x:0:0:root:/root:/sbin/nologin' >"$root/etc/passwd"
+    echo 'root:x:0:' >"$root/etc/group"
+    (cd "$root" && stable_tar -- *) >"$image/layer.tar"
+
+    layer=$(sha256sum <"$image/layer.tar" | cut -d ' ' -f 1)
+    cat >"$image/config" <<END
+{"architecture": "$ARCH", "os": "linux", "created": "$(date -u -d "@$SOURCE_DATE_EPOCH" +%FT%TZ)",
+ "config": {"Entrypoint": ["/usr/bin/kontiki"], "Cmd": ["--help"], "Env": ["PATH=/usr/bin", "HOME=/root"],
+  "Labels": {"org.opencontainers.image.title": "Kontiki", "org.opencontainers.image.version": "$VERSION",
+   "org.opencontainers.image.description": "$SUMMARY"}},
+ "rootfs": {"type": "layers", "diff_ids": ["sha256:$layer"]}}
+END
+    config=$(sha256sum <"$image/config" | cut -d ' ' -f 1).json
+    mv "$image/config" "$image/$config"
+    echo "[{\"Config\": \"$config\", \"RepoTags\": [\"kontiki:$VERSION\"], \"Layers\": [\"layer.tar\"]}]" >"$image/manifest.json"
+    stable_tar -C "$image" manifest.json "$config" layer.tar | gzip -n >"$WORK/out/kontiki-$VERSION-image-$ARCH.tar.gz"
+}
+
+# Lists all files of this version in the folder, so also those of an earlier run for the other architecture.
+write_checksums() {
+    (
+        cd "$OUT" || exit
+        shopt -s nullglob
+        sha256sum install.sh "kontiki-$VERSION"-{linux-*.tar.gz,image-*.tar.gz,1.*.rpm} "kontiki_${VERSION}"_*.deb >SHA256SUMS
+    )
+}
