@@ -56,7 +56,7 @@ check_machine() {
         aarch64 | arm64) arch=arm64 ;;
         *) die "there are files for x86_64 and aarch64, but this machine is $(uname -m)" ;;
     esac
-    for tool in gzip sha256sum tar; do
+    for tool in gzip install sha256sum tar; do
         has "$tool" || die "$tool is missing; install it and try again"
     done
     { mkdir -p "$prefix/bin" && [ -w "$prefix/bin" ]; } || die "cannot write to $prefix/bin; run as root, or pass --prefix"
