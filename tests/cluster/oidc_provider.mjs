@@ -48,7 +48,8 @@ async function login(issuer, clientId, user) {
       headers: { cookie: [...cookies].map((pair) => pair.join('=')).join('; ') },
       redirect: 'manual',
     });
-    for (const cookie of response.headers.getSetCookie()) {
+    // Debian 12's Node.js has no getSetCookie(), and joins the headers with commas.
+    for (const cookie of response.headers.get('set-cookie')?.split(/, (?=[\w.]+=)/) ?? []) {
       cookies.set(...cookie.split(';')[0].split('='));
     }
     return response;
