@@ -73,8 +73,8 @@ need_rust() {
 
 # A running Docker Engine; started here where nothing else does.
 need_docker() {
-    # Only root runs nodes on the machine itself.
-    [ "$(id -u)" != 0 ] || need_packages iproute2 iptables nftables
+    # The nodes of other users than root run in containers, which get a copy of nft.
+    if [ "$(id -u)" = 0 ]; then need_packages iproute2 iptables nftables; else need_packages nftables; fi
     docker info >/dev/null 2>&1 && return
     # Docker's own packages and Debian's exclude each other: an engine that is there stays.
     command -v dockerd >/dev/null || need_packages docker.io
