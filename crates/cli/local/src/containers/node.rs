@@ -143,6 +143,8 @@ fn node_files(mut config: AgentConfig, dir: &Path, is_run: bool) -> Result<Bytes
     let logins = json!({ "auths": logins.unwrap_or_else(|| json!({})) });
     files.push(("docker/config.json".into(), logins.to_string()));
     config.data_dir = dir.to_owned();
+    // The next binary would start in the engine's file system, without the container's.
+    config.remote_upgrade = Some(false);
     files.push(("agent.toml".into(), toml::to_string(&config)?));
 
     let mut archive = tar::Builder::new(Vec::new());

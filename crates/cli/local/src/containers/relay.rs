@@ -21,7 +21,8 @@ use super::{Containers, command};
 use crate::settings::loopback;
 
 const RECONNECT_PAUSE: Duration = Duration::from_secs(1);
-/// The most ports below 1024 that are open at a time. Each takes a container.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+/// The most privileged ports that are open at a time. Each takes a container.
 const MAX_PUBLISHED_PORTS: usize = 32;
 /// How long to wait after the engine has failed to publish a port.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -122,8 +123,11 @@ impl Containers {
                     self.engine.remove(&self.publisher(*port)).await?;
                 }
             }
-            // High ports come first, because they open at once.
-            for &port in listed.iter().rev().filter(|it| !api_ports.contains(it)) {
+            // Unprivileged ports come first, because they open at once.
+            let in_order = listed
+                .range(FIRST_UNPRIVILEGED_PORT..)
+                .chain(listed.range(..FIRST_UNPRIVILEGED_PORT));
+            for &port in in_order.filter(|it| !api_ports.contains(it)) {
                 match ports.get(&port) {
                     None => {}
                     Some(Port::Closed { retry_at }) if *retry_at <= Instant::now() => {}
