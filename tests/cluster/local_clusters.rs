@@ -99,6 +99,7 @@ async fn up_follows_removals_recoveries_and_restores() {
     };
 
     cluster.run_ok(&["member", "remove", "3"]);
+    assert_eq!(cluster.process("server-3").pid(), None);
     cluster.run_ok(&["down"]);
     restart([true, true, false], true).await;
 

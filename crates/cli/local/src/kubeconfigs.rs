@@ -126,7 +126,16 @@ fn copy_path(caller: &Caller, layout: &Layout) -> Result<PathBuf> {
             format!("kontiki-{}", settings.cluster_id)
         }
     };
-    Ok(caller.home.join(format!(".kube/{name}.yaml")))
+    Ok(copy_in(&caller.home, &name))
+}
+
+fn copy_in(home: &Path, name: &str) -> PathBuf {
+    home.join(format!(".kube/{name}.yaml"))
+}
+
+/// Whether this user has started a cluster of that name with sudo, so that it is root's.
+pub fn was_started_with_sudo(layout: &Layout) -> bool {
+    clusters::context(layout).is_some_and(|name| copy_in(&clusters::home(), &name).exists())
 }
 
 #[cfg(test)]

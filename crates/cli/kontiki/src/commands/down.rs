@@ -39,7 +39,9 @@ pub async fn run(args: Args) -> Result<()> {
         stop(&layout, args.purge).await?;
     } else if !(has_cluster_files && args.purge) {
         println!("no cluster in {}", layout.dir().display());
-        if args.cluster.data_dir.is_none() && !clusters::all().is_empty() {
+        if kubeconfigs::was_started_with_sudo(&layout) {
+            println!("You have started it with sudo, so run this with sudo too.");
+        } else if args.cluster.data_dir.is_none() && !clusters::all().is_empty() {
             println!("`kontiki list` shows the others, which --name selects.");
         }
         return Ok(());

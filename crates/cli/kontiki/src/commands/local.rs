@@ -6,11 +6,14 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
 use clap::Parser as _;
+use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_local::clusters;
 use kontiki_local::containers::inside::{self, Placement};
 use kontiki_local::containers::{Containers, NodeTask};
 use kontiki_local::layout::Layout;
+use kontiki_local::process::Process;
 use kontiki_server::process::shutdown_signal;
+use kontiki_server::{IDENTITY, Identity};
 
 use super::{agent, block_on};
 use crate::daemon;
@@ -43,6 +46,23 @@ pub fn check_owner(layout: &Layout) -> Result<()> {
         bail!("the cluster in {dir} belongs to user {owner}; run this as that user, without sudo");
     }
     Ok(())
+}
+
+/// The stored identity of a local cluster's replica; `None` before its first start.
+pub fn identity(layout: &Layout, name: &str) -> Option<Identity> {
+    kontiki_config::load(&layout.data(name).join(IDENTITY)).ok()
+}
+
+/// The running process of a replica, if it belongs to a local cluster of this user or to the one that the kubeconfig is in.
+pub fn find_replica(kubeconfig: &KubeconfigArgs, cluster_id: &str, id: u64) -> Option<Process> {
+    let files = kubeconfig.files();
+    let beside_files = files.iter().filter_map(|it| it.parent().map(Layout::new));
+    beside_files.chain(clusters::all()).find_map(|layout| {
+        Process::all(&layout).into_iter().find(|process| {
+            let is_it = |it: Identity| it.cluster_id == cluster_id && it.replica_id == id;
+            identity(&layout, &process.name).is_some_and(is_it) && process.pid().is_some()
+        })
+    })
 }
 
 #[derive(Debug, clap::Subcommand)]

@@ -114,8 +114,16 @@ pub async fn run(args: Args) -> Result<()> {
             println!("replica {id} is a voter");
         }
         Action::Remove { id } => {
+            let status = grpc::call(cluster.get_status(GetStatusRequest {})).await;
+            let cluster_id = status.map(|it| it.cluster_id).unwrap_or_default();
             grpc::call(cluster.remove_member(RemoveMemberRequest { id })).await?;
-            println!("replica {id} was removed; its process can be stopped");
+            match super::local::find_replica(&args.kubeconfig, &cluster_id, id) {
+                // It would go on taking connections to the port that it shares with the others.
+                Some(process) if process.stop().await.is_ok() => {
+                    println!("replica {id} was removed, and {} was stopped", process.name);
+                }
+                _ => println!("replica {id} was removed; its process can be stopped"),
+            }
         }
         Action::Transfer { id } => {
             let request = TransferLeadershipRequest { id };

@@ -15,6 +15,7 @@ use kontiki_client::api::ApiClient;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::json::{text, true_condition};
 use kontiki_client::{grpc, kubeconfig};
+use kontiki_config::ServerConfig;
 use kontiki_io::output::Progress;
 use kontiki_local::containers::Containers;
 use kontiki_local::layout::Layout;
@@ -24,11 +25,12 @@ use kontiki_local::{clusters, configs};
 use kontiki_pki::Authority;
 use kontiki_proto::cluster::revocation_service_client::RevocationServiceClient;
 use kontiki_proto::cluster::{GetStatusRequest, GetStatusResponse, ListRevocationsRequest};
-use kontiki_server::{IDENTITY, Identity, generation};
+use kontiki_server::generation;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 
 use crate::commands::down;
+use crate::commands::local::identity;
 
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
@@ -53,6 +55,24 @@ struct Replica {
     id: u64,
     process: Process,
     client: ClientConfig,
+}
+
+impl Replica {
+    /// A replica that has joined again or was restored no longer has the id of its name, and its config must not claim that one.
+    fn follow_stored_id(&mut self, layout: &Layout) -> Result<()> {
+        let name = &self.process.name;
+        let Some(stored) = identity(layout, name).filter(|it| it.replica_id != self.id) else {
+            return Ok(());
+        };
+        self.id = stored.replica_id;
+        let path = layout.config(name);
+        let config = ServerConfig {
+            replica_id: 0,
+            initial_members: Vec::new(),
+            ..kontiki_config::load::<ServerConfig>(&path)?
+        };
+        kontiki_config::save(&path, &config)
+    }
 }
 
 impl Start<'_> {
@@ -127,7 +147,8 @@ impl Start<'_> {
             "has the data from before a recovery or restore",
         )
         .await?;
-        for replica in &replicas {
+        for replica in &mut replicas {
+            replica.follow_stored_id(self.layout)?;
             self.ensure(&replica.process, "server")?;
         }
         let members = self.members(&replicas).await?;
@@ -243,8 +264,7 @@ impl Start<'_> {
 /// The ids of the replicas whose data is from the latest recovery or restore, or of all if there was none.
 fn newest_generation(layout: &Layout, n_servers: u32) -> BTreeSet<u64> {
     let of = |idx: &u32| {
-        let path = layout.data(&Settings::server_name(*idx)).join(IDENTITY);
-        kontiki_config::load(&path).map_or(0, |it: Identity| generation(&it.cluster_id))
+        identity(layout, &Settings::server_name(*idx)).map_or(0, |it| generation(&it.cluster_id))
     };
     let newest = (1..=n_servers).map(|idx| of(&idx)).max();
     (1..=n_servers)
@@ -320,6 +340,7 @@ where
 
 #[cfg(test)]
 mod tests {
+    use kontiki_server::{IDENTITY, Identity};
     use serde_json::json;
 
     use super::*;
