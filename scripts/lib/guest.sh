@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 set -euo pipefail
 
-export KUBECONFIG=/var/lib/kontiki/server/kubeconfig
+export KUBECONFIG=/var/lib/kontiki/server/kubeconfig DEBIAN_FRONTEND=noninteractive
 # An emulated processor is ten to twenty times slower than the real one.
 WAIT_SECONDS=600
 IMAGE=busybox:guest

@@ -31,7 +31,7 @@ async fn members(host: &FakeHost, n_up: usize) -> Vec<Value> {
         let listed = host.shell("kontiki member list --json").stdout;
         let members: Vec<Value> = serde_json::from_slice(&listed).ok()?;
         let up = members.iter().filter(|it| it["away"] == false);
-        let has_leader = members.iter().any(|it| it["leader"] == true);
+        let has_leader = up.clone().any(|it| it["leader"] == true);
         (has_leader && up.count() == n_up).then_some(members)
     })
     .await

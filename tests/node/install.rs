@@ -1,11 +1,15 @@
 //! `kontiki install server` makes a machine a replica and a node, and `kontiki uninstall` leaves it as it was.
 
 use std::fs;
+use std::os::unix::fs::{MetadataExt as _, chown};
 
 use kontiki_tests::{FakeHost, eventually};
 
 use crate::purge::host_state;
 use crate::workload::get;
+
+/// The user who calls sudo.
+const USER: u32 = 65534;
 
 #[tokio::test]
 async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
@@ -13,7 +17,12 @@ async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     let state = || (host_state(), host.files(), host.run("docker ps -aq"));
     let before = state();
     let flags = FakeHost::replica_flags("both");
-    let printed = host.run(&format!("sudo kontiki install server --sample {flags}"));
+    chown(host.path("home"), Some(USER), Some(USER)).unwrap();
+    let sudo = format!("SUDO_UID={USER} SUDO_GID={USER} sudo");
+    let printed = host.run(&format!("{sudo} kontiki install server --sample {flags}"));
+    for path in ["home/.kube", "home/.kube/config"] {
+        assert_eq!(host.path(path).metadata().unwrap().uid(), USER, "{path}");
+    }
     let url = printed
         .lines()
         .find_map(|it| it.trim().strip_prefix("curl http://"));
@@ -33,7 +42,7 @@ async fn install_runs_a_pod_and_uninstall_leaves_no_trace() {
     assert_eq!(host.run("docker ps -aq"), before.2);
     host.run("sudo kontiki install agent --node-name again");
 
-    host.run("sudo kontiki uninstall --yes --keep-program");
+    host.run(&format!("{sudo} kontiki uninstall --yes --keep-program"));
     assert_eq!(state(), before);
     let calls = fs::read_to_string(host.path("run/fake/calls")).unwrap();
     let stops: Vec<&str> = calls.lines().filter(|it| it.starts_with("stop")).collect();

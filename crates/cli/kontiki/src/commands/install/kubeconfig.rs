@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_client::json::{items, text};
 use kontiki_io::files;
+use kontiki_local::sudo::Caller;
 use serde_json::{Value, json};
 
 use super::access::digests;
@@ -60,9 +61,12 @@ pub fn withdraw(own: &Path) -> Result<()> {
     withdraw_from(&files::default_kubectl_config())
 }
 
-/// Calls `work` with the path of the user's `~/.kube/config`.
+/// Calls `work` with the path of the user's `~/.kube/config`. Under sudo, that is the caller's, with the caller's rights.
 fn as_caller<T: Send>(work: impl FnOnce(&Path) -> Result<T> + Send) -> Result<T> {
-    work(&files::default_kubectl_config())
+    match Caller::find() {
+        Some(caller) => caller.act(|| work(&caller.home.join(".kube/config"))),
+        None => work(&files::default_kubectl_config()),
+    }
 }
 
 /// Changes a kubeconfig, and deletes it if no entry is left. Returns `None` if it is a link to `own`, which is not to be changed.

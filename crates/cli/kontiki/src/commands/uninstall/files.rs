@@ -170,14 +170,12 @@ pub async fn remove_shared(
             "{state} is kept, because it has other files or is a mount point"
         ));
     }
-    // An upgrade keeps the previous binary beside the program.
-    for program in [LOCAL_PROGRAM, PACKAGED_PROGRAM].map(|path| machine.path(path)) {
-        for path in list(program.parent().unwrap_or(&program)) {
-            let name = file_name(&path);
-            if name.starts_with(".kontiki.") || matches!(&*name, "kontiki.previous" | "kontiki.new")
-            {
-                remove_file(&path)?;
-            }
+    // An interrupted installation or upgrade may have left a partial copy beside the program.
+    let program = machine.path(LOCAL_PROGRAM);
+    for path in list(program.parent().unwrap_or(&program)) {
+        let name = file_name(&path);
+        if name.starts_with(".kontiki.") || name.starts_with("kontiki.upgrade-") {
+            remove_file(&path)?;
         }
     }
     if !keep_program {

@@ -251,7 +251,10 @@ fn must_move(pod: &Value) -> bool {
         .any(|it| it["kind"] == "DaemonSet");
     let is_static = !metadata["annotations"]["kubernetes.io/config.mirror"].is_null();
     let has_ended = matches!(text(&pod["status"]["phase"]), "Succeeded" | "Failed");
-    !(is_daemon || is_static || has_ended)
+    // The agent has to confirm a deletion. Only finalizers can then delay it.
+    let awaits_agent =
+        !metadata["deletionTimestamp"].is_null() && items(&metadata["finalizers"]).is_empty();
+    !(is_daemon || is_static) && (!has_ended || awaits_agent)
 }
 
 #[cfg(test)]
@@ -263,6 +266,9 @@ mod tests {
         assert!(must_move(
             &json!({"metadata": {"ownerReferences": [{"kind": "ReplicaSet"}]}})
         ));
+        let evicted =
+            json!({"metadata": {"deletionTimestamp": "t"}, "status": {"phase": "Succeeded"}});
+        assert!(must_move(&evicted));
         for pod in [
             json!({"metadata": {"ownerReferences": [{"kind": "DaemonSet"}]}}),
             json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "0"}}}),

@@ -23,6 +23,8 @@ use crate::commands::member::quorum;
 
 /// How often the removal is tried. It fails while a leader is being elected, or another change of members is under way.
 const ATTEMPTS: u32 = 10;
+/// How often the cluster is asked before a risk counts. An election or one late answer is none.
+const LOOKS: u32 = 3;
 const RETRY: Duration = Duration::from_secs(1);
 
 /// What it means for the cluster that this replica goes.
@@ -68,6 +70,18 @@ impl Effect {
 
 impl Departure {
     pub async fn plan(config: &ServerConfig) -> Self {
+        let mut departure = Self::find(config).await;
+        for _ in 1..LOOKS {
+            if departure.risk().is_none() {
+                break;
+            }
+            tokio::time::sleep(RETRY).await;
+            departure = Self::find(config).await;
+        }
+        departure
+    }
+
+    async fn find(config: &ServerConfig) -> Self {
         let mut departure = Self {
             id: 0,
             effect: Effect::NoMember,
