@@ -124,7 +124,7 @@ machine_state() {
         find /etc /opt /root /usr /var -xdev "${pruned[@]}" -print
         find /run /sys/fs/cgroup /var/lib/systemd \( -name '*kontiki*' -o -name '*kubepods*' \) -print -prune
         ip -o link | cut -d ' ' -f 2 | sed 's/^/link /'
-        { ip route show table all && ip rule; } | sed -n 's/ *linkdown//; /fe80::/!s/^/route /p'
+        { ip route show table all && ip rule; } | sed -n 's/ *linkdown//; s/ expires [0-9]*sec//; /fe80::/!s/^/route /p'
         ip netns list
         nft list tables
         iptables-save | grep -e '^-A' || true
