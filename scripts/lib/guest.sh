@@ -2,7 +2,7 @@
 # shellcheck shell=bash
 set -euo pipefail
 
-export KUBECONFIG=/var/lib/kontiki/server/kubeconfig
+export KUBECONFIG=/var/lib/kontiki/server/kubeconfig DEBIAN_FRONTEND=noninteractive
 # An emulated processor is ten to twenty times slower than the real one.
 WAIT_SECONDS=600
 IMAGE=busybox:guest
@@ -124,7 +124,7 @@ machine_state() {
         find /etc /opt /root /usr /var -xdev "${pruned[@]}" -print
         find /run /sys/fs/cgroup /var/lib/systemd \( -name '*kontiki*' -o -name '*kubepods*' \) -print -prune
         ip -o link | cut -d ' ' -f 2 | sed 's/^/link /'
-        { ip route show table all && ip rule; } | sed -n 's/ *linkdown//; /fe80::/!s/^/route /p'
+        { ip route show table all && ip rule; } | sed -n 's/ *linkdown//; s/ expires [0-9]*sec//; /fe80::/!s/^/route /p'
         ip netns list
         nft list tables
         iptables-save | grep -e '^-A' || true
