@@ -126,10 +126,17 @@ impl Process {
         (is_ours && !has_ended).then(|| Pid::from_raw(pid))
     }
 
-    /// Whether it runs a different binary than this process, for example after a rebuild.
+    /// Whether it runs a different binary than this process, for example after a rebuild. One that `kontiki upgrade` has put into
+    /// the data directory does not count, because a restart would keep it.
     pub fn runs_other_binary(&self) -> bool {
-        let binary = self.pid().and_then(|pid| file(&pid.to_string(), "exe"));
-        binary.is_some() && binary != file("self", "exe")
+        let Some(pid) = self.pid() else {
+            return false;
+        };
+        let path = fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
+        let upgrades = Path::new(&self.name).join("upgrade");
+        let is_upgraded = path.parent().is_some_and(|it| it.ends_with(upgrades));
+        let binary = file(&pid.to_string(), "exe");
+        !is_upgraded && binary.is_some() && binary != file("self", "exe")
     }
 
     /// Starts the process unless it is running. Returns whether it was started.

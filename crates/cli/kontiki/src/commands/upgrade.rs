@@ -22,7 +22,7 @@ use kontiki_proto::cluster::FinishUpgrade;
 use kontiki_proto::cluster::process_request::Action;
 
 use self::checks::{Permissions, Verdict};
-use self::cluster::{CONCURRENT_CALLS, Cluster, Target, retry};
+use self::cluster::{CONCURRENT_CALLS, Cluster, PATIENCE, Target, retry};
 use self::lock::Lock;
 use self::rollout::{Rollout, Step};
 use self::survey::Found;
@@ -152,15 +152,14 @@ async fn upgrade(
         );
         return Ok(());
     };
-    let outcome = roll_out(args, cluster, lock, &steps, &mut progress).await;
+    // After a failure the processes keep the binary, so that the next attempt need not send it again.
+    roll_out(args, cluster, lock, &steps, &mut progress).await?;
     // An installed binary may also start a process that was left out.
     let is_complete = verdicts
         .iter()
         .all(|it| matches!(it, Verdict::Upgrade(_) | Verdict::Current));
-    if lock.renew().await.is_ok() {
-        finish(cluster, &found, outcome.is_ok() && is_complete).await;
-    }
-    outcome?;
+    retry(PATIENCE, async || lock.renew().await).await?;
+    finish(cluster, &found, is_complete).await;
     let version = &sources[0].binary.build.version;
     let n_left = verdicts
         .iter()

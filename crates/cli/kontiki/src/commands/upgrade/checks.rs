@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use anyhow::{Result, bail};
+use kontiki_io::output::size;
 use kontiki_proto::cluster::{GetStatusResponse, ProcessRole, ProcessStatus};
 use kontiki_upgrade::{Binary, RESERVED_BYTES};
 
@@ -51,9 +52,9 @@ pub fn judge(
         if status.free_bytes >= *needed {
             return verdict;
         }
-        let (needed, free) = (*needed >> 20, status.free_bytes >> 20);
+        let (needed, free) = (size(*needed), size(status.free_bytes));
         Verdict::Blocked(format!(
-            "{} needs {needed} MiB of free space, but has {free}",
+            "{} needs {needed} of free space, but has {free}",
             status.folder
         ))
     });
