@@ -203,7 +203,11 @@ impl Start<'_> {
 
     async fn nodes(&mut self, config: &ClientConfig, mut processes: Vec<Process>) -> Result<()> {
         self.progress.begin("nodes");
-        let client = ApiClient::new(config)?;
+        // Only the leader and the replica with a node's session know its heartbeats, and the shared port may lead to neither.
+        let mut clients = vec![ApiClient::new(config)?];
+        for (api, _) in &self.settings.server_ports {
+            clients.push(ApiClient::new(&config.at(&loopback(*api).to_string()))?);
+        }
         let (revoked, revision) = wait_until(&processes, "the control plane", || async {
             revocations(config).await.ok()
         })
@@ -221,7 +225,7 @@ impl Start<'_> {
                 configs::reissue_node(self.layout, self.authority, &name, revision)?;
             }
             // An agent only registers its node when it connects.
-            let node = client.get(&format!("/api/v1/nodes/{name}")).await;
+            let node = clients[0].get(&format!("/api/v1/nodes/{name}")).await;
             if node.is_ok_and(|response| response.code == 404) {
                 agent.stop().await?;
             }
@@ -232,7 +236,8 @@ impl Start<'_> {
             processes.push(agent);
         }
         wait_until(&processes, "the nodes", || async {
-            are_ready(&client, &nodes).await.ok()?.then_some(())
+            let asking = clients.iter().map(|it| Box::pin(ensure_ready(it, &nodes)));
+            futures::future::select_ok(asking).await.ok().map(drop)
         })
         .await?;
         self.progress.end(&format!("{} ready", self.settings.nodes));
@@ -278,16 +283,16 @@ async fn is_found(client: &ApiClient, path: &str) -> bool {
     response.is_ok_and(|response| response.code == 200)
 }
 
-/// Whether all these nodes are ready, with a heartbeat after the time next to their name.
-async fn are_ready(client: &ApiClient, nodes: &[(String, String)]) -> Result<bool> {
+/// Fails unless all these nodes are ready, with a heartbeat after the time next to their name.
+async fn ensure_ready(client: &ApiClient, nodes: &[(String, String)]) -> Result<()> {
     for (name, since) in nodes {
         // Nodes are read one by one, because lists do not include heartbeats.
         let node = client.get(&format!("/api/v1/nodes/{name}")).await?;
         if !is_ready(&node.json()?, since) {
-            return Ok(false);
+            bail!("{name} is not ready");
         }
     }
-    Ok(true)
+    Ok(())
 }
 
 fn is_ready(node: &Value, heartbeat_since: &str) -> bool {
