@@ -19,6 +19,8 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
 use tower::{Layer as _, ServiceExt as _};
 
+use crate::kubeconfig::has_own_authority;
+
 /// The message with which `kube-client` panics if a plugin's token is not a valid header value. The panic is caught and turned
 /// into an error, so a panic hook should not report it.
 pub const MALFORMED_TOKEN_PANIC: &str = "token is not valid header";
@@ -37,7 +39,7 @@ pub struct ClientConfig {
     pub options: ConnectOptions,
 }
 
-/// The settings of a kubeconfig that Kontiki's own kubeconfigs do not use.
+/// The less common settings of a kubeconfig's context.
 #[derive(Debug, Clone, Default)]
 pub struct ConnectOptions {
     pub(crate) skips_tls_verification: bool,
@@ -46,6 +48,8 @@ pub struct ConnectOptions {
     pub(crate) plugin: Option<Arc<Plugin>>,
     /// The `Impersonate-*` headers.
     pub(crate) impersonation: HeaderMap,
+    /// The `--name` of the local cluster that the context belongs to.
+    pub(crate) local_name: Option<String>,
 }
 
 /// A credential plugin (`exec`) that has been run, by the kind of credential that it returned.
@@ -118,7 +122,11 @@ impl ClientConfig {
     pub(crate) fn unreachable_hint(&self) -> String {
         let advice = match &self.options.proxy {
             Some(proxy) => format!(" through the proxy {}", proxy.host().unwrap_or_default()),
-            None if self.is_local() => "; run `kontiki up` to restart a local cluster".to_owned(),
+            None if self.is_local() && has_own_authority(&self.ca_pem) => {
+                let name = self.options.local_name.as_ref();
+                let flag = name.map_or_else(String::new, |name| format!(" --name {name}"));
+                format!("; run `kontiki up{flag}` to restart a local cluster")
+            }
             None => String::new(),
         };
         format!("no API server answers at {}{advice}", self.endpoint())

@@ -45,6 +45,8 @@ pub async fn channel(config: &ClientConfig) -> Result<Channel> {
         .connect_timeout(CONNECT_TIMEOUT)
         .connect_with_connector(connector)
         .await
+        // tonic's own layers only add "transport error" and repeat the cause.
+        .map_err(|error| anyhow::anyhow!("{}", anyhow::Error::new(error).root_cause()))
         .with_context(|| config.unreachable_hint())
 }
 

@@ -18,6 +18,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_io::files;
 use kontiki_io::style::{self, Style};
 use merge::MergedKubeconfig;
+pub(crate) use recognize::has_own_authority;
 use select::DefaultFiles;
 pub use select::{NoCluster, Selection};
 
@@ -30,13 +31,16 @@ const USER: &str = "kontiki-admin";
 /// The extension of a cluster entry that lists the endpoints of its replicas.
 const REPLICAS_EXTENSION: &str = "kontiki.io/replicas";
 
+/// The directory beside `~/.kontiki` that holds the local clusters with a name.
+pub const NAMED_CLUSTERS: &str = ".kontiki-clusters";
+
 /// The flags that select a cluster, as in kubectl. Every client command has them.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct KubeconfigArgs {
     /// Kubeconfig file [default: $KUBECONFIG, or else ~/.kube/config]
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
-    /// Kubeconfig context [default: the current context if it is a Kontiki cluster, or else the local cluster]
+    /// Kubeconfig context [default: kubectl's if it is Kontiki, or else the local cluster]
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
     /// Kept so that a long command stays with its cluster when the user switches contexts.
@@ -139,6 +143,7 @@ impl KubeconfigArgs {
             kontiki_pki::check_kubeconfig_dates(&pair.cert_pem)?;
         }
         merged.check_unsupported_fields(&config)?;
+        config.options.local_name = DefaultFiles::of_user().local_name(merged).map(String::from);
         config.options.proxy = merged.proxy()?;
         config.options.impersonation = merged.impersonation()?;
         // As in kubectl, a static token takes precedence over a plugin.

@@ -134,7 +134,6 @@ impl Cli {
         let _ = rustls::crypto::ring::default_provider().install_default();
         match self.command {
             Command::Up(args) => block_on(up::run(args)),
-            Command::Down(args) => block_on(down::run(args)),
             Command::Install(args) => block_on(install::run(args)),
             Command::Uninstall(args) => block_on(uninstall::run(args)),
             Command::Down(args) | Command::Stop(args) => block_on(down::run(args)),

@@ -13,7 +13,10 @@ const LITERAL: Style = Style::new().bold();
 
 /// The commands, in the order in which a newcomer needs them. Those that are not named here are listed under `OTHER`.
 const GROUPS: [(&str, &[&str]); 5] = [
-    ("A cluster on this machine", &["up", "down", "list", "logs"]),
+    (
+        "A cluster on this machine",
+        &["up", "down", "start", "stop", "delete", "list", "logs"],
+    ),
     ("Look around", &["status", "dashboard", "doctor", "explain"]),
     (
         "Applications",
@@ -66,8 +69,29 @@ const EXAMPLES: &[(&str, &str)] = &[
         "up --servers 1 --nodes 3",
         "one replica and three nodes, until Ctrl-C",
     ),
+    (
+        "up --detach --name test",
+        "a second cluster beside the first",
+    ),
     ("down", "stop the cluster and keep its data"),
     ("down --purge", "delete it"),
+    (
+        "logs node-1 -f",
+        "follow a node's log; for pods, use `kubectl logs`",
+    ),
+    (
+        "dashboard --no-browser --port 8001",
+        "print a link, for example to use it through SSH",
+    ),
+    (
+        "install server",
+        "as root: create a cluster with this machine as replica and node",
+    ),
+    (
+        "upgrade ./kontiki --dry-run",
+        "check, and show what would be done",
+    ),
+    ("upgrade ./kontiki", "take the cluster to this binary"),
     ("status", "the cluster of the current context"),
     (
         "status --context kontiki -o yaml",

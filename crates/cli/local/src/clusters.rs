@@ -17,7 +17,7 @@ use crate::sudo::Caller;
 /// The name of the cluster that commands use without `--name`.
 pub const DEFAULT: &str = "default";
 /// Named clusters are not below the default one, because a purge deletes its whole directory.
-const NAMED: &str = ".kontiki-clusters";
+const NAMED: &str = kontiki_client::kubeconfig::NAMED_CLUSTERS;
 
 /// The home directory of this process's user. If sudo has kept the caller's, it is root's: the caller could not read a cluster
 /// there, and could redirect root's writes with symbolic links.

@@ -39,7 +39,8 @@ pub(super) fn from_kubeconfig(merged: &MergedKubeconfig) -> Result<Option<bool>>
     Ok((!may_be_proxied).then_some(false))
 }
 
-fn has_own_authority(ca_pem: &str) -> bool {
+/// Whether Kontiki has created one of these authorities.
+pub(crate) fn has_own_authority(ca_pem: &str) -> bool {
     CertificateDer::pem_slice_iter(ca_pem.as_bytes())
         .map_while(Result::ok)
         .any(|der| Subject::from_client_cert(&der).is_ok_and(|it| it.name == API_CA_NAME))

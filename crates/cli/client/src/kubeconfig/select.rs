@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result};
 use kontiki_io::files;
 
 use super::merge::{self, MergedKubeconfig};
-use super::recognize;
+use super::{CONTEXT, NAMED_CLUSTERS, recognize};
 
 /// The kubeconfig files and the context that a command uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,6 +62,8 @@ pub(super) struct DefaultFiles {
     pub kubectl: PathBuf,
     /// The kubeconfig of `kontiki up`.
     pub local: PathBuf,
+    /// The directory of the local clusters with a name.
+    pub named: PathBuf,
 }
 
 impl DefaultFiles {
@@ -69,6 +71,7 @@ impl DefaultFiles {
         Self {
             kubectl: files::default_kubectl_config(),
             local: files::default_data_dir().join("kubeconfig"),
+            named: files::default_data_dir().with_file_name(NAMED_CLUSTERS),
         }
     }
 
@@ -120,13 +123,30 @@ impl DefaultFiles {
     /// The local cluster's own file comes second if it has the same credentials, so that a renewal replaces both copies.
     fn in_kubectl_config(&self, context: &str) -> Selection {
         let mut selection = Selection::new(vec![self.kubectl.clone()], Some(context));
-        let selected = selection.read().and_then(|merged| merged.static_config());
-        if let (Ok(selected), Ok(local)) = (selected, super::read(&self.local))
+        let Ok(merged) = selection.read() else {
+            return selection;
+        };
+        let name = self.local_name(&merged);
+        let own = name.map_or_else(|| self.local.clone(), |name| self.named_file(name));
+        if let (Ok(selected), Ok(local)) = (merged.static_config(), super::read(&own))
             && (selected.ca_pem, selected.identity) == (local.ca_pem, local.identity)
         {
-            selection.files.push(self.local.clone());
+            selection.files.push(own);
         }
         selection
+    }
+
+    /// The name of the named local cluster whose entry `up` has added to kubectl's file.
+    pub fn local_name<'a>(&self, merged: &'a MergedKubeconfig) -> Option<&'a str> {
+        let name = merged
+            .cluster_name()
+            .strip_prefix(CONTEXT)?
+            .strip_prefix('-')?;
+        self.named_file(name).exists().then_some(name)
+    }
+
+    fn named_file(&self, name: &str) -> PathBuf {
+        self.named.join(name).join("kubeconfig")
     }
 
     /// Only the local cluster's own file has a context for each replica.
@@ -180,7 +200,12 @@ mod tests {
             let _ = rustls::crypto::ring::default_provider().install_default();
             let dir = tempfile::tempdir().unwrap();
             let (kubectl, local) = (dir.path().join("config"), dir.path().join("local"));
-            let files = DefaultFiles { kubectl, local };
+            let named = dir.path().join("named");
+            let files = DefaultFiles {
+                kubectl,
+                local,
+                named,
+            };
             Self { files, _dir: dir }
         }
 
@@ -277,9 +302,21 @@ mod tests {
     #[test]
     fn both_copies_of_the_local_credentials_are_selected() {
         let home = Home::with_local_cluster();
-        let DefaultFiles { kubectl, local } = &home.files;
+        let DefaultFiles { kubectl, local, .. } = &home.files;
         crate::kubeconfig::shared::add(kubectl, local).unwrap();
         let files = home.files.select(None).unwrap().files;
         assert_eq!(files, [kubectl.clone(), local.clone()]);
+
+        let named = home.files.named_file("dev");
+        std::fs::create_dir_all(named.parent().unwrap()).unwrap();
+        std::fs::rename(local, &named).unwrap();
+        let text = files::read(kubectl).unwrap();
+        std::fs::write(kubectl, text.replace(": kontiki\n", ": kontiki-dev\n")).unwrap();
+        let selection = home.files.select(None).unwrap();
+        assert_eq!(selection.files, [kubectl.clone(), named]);
+        assert_eq!(
+            home.files.local_name(&selection.read().unwrap()),
+            Some("dev")
+        );
     }
 }

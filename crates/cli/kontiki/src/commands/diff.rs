@@ -2,7 +2,9 @@
 
 use anyhow::Result;
 use kontiki_actions::history::Comparison;
+use kontiki_client::diff::Difference;
 use kontiki_client::history::ChangeType;
+use kontiki_io::style::{Span, Style};
 
 use super::history::ObjectArgs;
 
@@ -25,12 +27,22 @@ pub async fn run(args: Args) -> Result<()> {
         comparison.from, comparison.to
     );
     match comparison.change {
-        ChangeType::Deleted => println!("- deleted"),
-        ChangeType::Created => println!("+ created"),
+        ChangeType::Deleted => println_styled!(Style::Bad.of("- deleted")),
+        ChangeType::Created => println_styled!(Style::Good.of("+ created")),
         ChangeType::Initial | ChangeType::Changed => {}
     }
     for difference in &comparison.differences {
-        println!("{difference}");
+        println_styled!(styled(difference));
     }
     Ok(())
+}
+
+/// The line of a difference, in the colour of an addition, a removal or a change.
+pub(super) fn styled(difference: &Difference) -> Span {
+    let style = match (&difference.old, &difference.new) {
+        (None, Some(_)) => Style::Good,
+        (Some(_), None) => Style::Bad,
+        _ => Style::Warning,
+    };
+    style.of(difference.to_string())
 }

@@ -8,18 +8,18 @@ use kontiki_local::process::Process;
 use kontiki_local::settings::{Settings, loopback};
 use serde_json::{Value, json};
 
+use crate::format::FormatArgs;
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
 }
 
 pub fn run(args: &Args) -> Result<()> {
     let clusters: Vec<Value> = clusters::all().iter().map(describe).collect();
-    if args.json {
-        output::json(&clusters.into());
-        return Ok(());
+    if args.format.is_document() {
+        return args.format.print(&clusters.into());
     }
     if clusters.is_empty() {
         println!("There is no local cluster; `kontiki up` starts one.");

@@ -11,6 +11,7 @@ use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::manifests;
 use kontiki_client::objects::ObjectClient;
 use kontiki_io::output;
+use kontiki_io::style::Style;
 
 use crate::format::FormatArgs;
 
@@ -86,18 +87,18 @@ fn apply_command(args: &Args, index: &str) -> Result<String> {
 
 fn print(changes: &[Change], forecast: &Forecast) {
     for change in changes {
-        let (mark, note) = match &change.action {
-            Action::Create => ("+", ""),
-            Action::Update => ("~", ""),
-            Action::Unchanged => ("=", "  unchanged"),
-            Action::Rejected(_) => ("!", "  rejected"),
+        let (mark, note, style) = match &change.action {
+            Action::Create => ("+", "", Style::Good),
+            Action::Update => ("~", "", Style::Warning),
+            Action::Unchanged => ("=", "  unchanged", Style::Faint),
+            Action::Rejected(_) => ("!", "  rejected", Style::Bad),
         };
-        println!("{mark} {}{note}", output::single_line(&change.title));
+        println_styled!(style.of(format!("{mark} {}{note}", change.title)));
         if let Action::Rejected(reason) = &change.action {
             println!("    {}", output::single_line(reason));
         }
         for difference in &change.differences {
-            println!("    {difference}");
+            println_styled!("    ", super::diff::styled(difference));
         }
         if !change.is_checked {
             println!(

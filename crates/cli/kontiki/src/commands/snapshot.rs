@@ -167,10 +167,7 @@ fn status(snapshot: &LocalSnapshot, format: FormatArgs) -> Result<()> {
         }));
     }
     let created = kontiki_apimachinery::time::rfc3339(summary.created_unix_ms / 1000 * 1000);
-    println!(
-        "{location} is intact ({})",
-        output::size(summary.size_bytes)
-    );
+    println!("{location} is intact");
     println!(
         "cluster {}, revision {}, saved {created}",
         summary.cluster_id, summary.revision

@@ -8,6 +8,8 @@ use kontiki_io::output;
 use kontiki_proto::cluster::{CreateTokenRequest, DeleteTokenRequest, ListTokensRequest};
 use serde_json::json;
 
+use crate::format::FormatArgs;
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
@@ -26,15 +28,13 @@ enum Action {
         /// How long it is valid, such as 90s, 30m, 24h or 7d; 0 for no limit
         #[arg(long, default_value = "24h")]
         ttl: String,
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// List tokens, without their secrets
     List {
-        /// Print JSON
-        #[arg(long)]
-        json: bool,
+        #[command(flatten)]
+        format: FormatArgs,
     },
     /// Delete a token
     Delete {
@@ -47,7 +47,7 @@ pub async fn run(args: Args) -> Result<()> {
     let client_config = args.kubeconfig.load_with_failover().await?;
     let mut cluster = grpc::cluster(&client_config).await?;
     match args.action {
-        Action::Create { role, ttl, json } => {
+        Action::Create { role, ttl, format } => {
             let (role, ttl_s) = (role.as_str(), parse_ttl_s(&ttl)?);
             let request = CreateTokenRequest {
                 role: role.to_owned(),
@@ -59,9 +59,8 @@ pub async fn run(args: Args) -> Result<()> {
             let join = format!("{service} --join {}", shlex::try_quote(endpoint)?);
             // The token is never an argument of a process, because any user can read those. `echo` is built into shells.
             let command = format!("echo {token} | sudo kontiki install {join} --token-file -");
-            if json {
-                output::json(&json!({ "token": token, "role": role, "command": command }));
-                return Ok(());
+            if format.is_document() {
+                return format.print(&json!({ "token": token, "role": role, "command": command }));
             }
             println!("{token}\n\nOn the machine that joins:\n  {command}");
             println!("\nOr, to run it in the foreground, without systemd:");
@@ -73,13 +72,12 @@ pub async fn run(args: Args) -> Result<()> {
                 );
             }
         }
-        Action::List { json } => {
+        Action::List { format } => {
             let response = grpc::call(cluster.list_tokens(ListTokensRequest {})).await?;
             let tokens = response.tokens;
-            if json {
+            if format.is_document() {
                 let row = |token: &kontiki_proto::cluster::Token| json!({ "id": token.id, "role": token.role, "expires": token.expires_unix_s });
-                output::json(&tokens.iter().map(row).collect());
-                return Ok(());
+                return format.print(&tokens.iter().map(row).collect());
             }
             let rows: Vec<_> = tokens
                 .into_iter()

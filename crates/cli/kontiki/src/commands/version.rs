@@ -3,9 +3,10 @@
 
 use anyhow::Result;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_io::output;
 use kontiki_rest::BuildInfo;
 use serde_json::{Value, json};
+
+use crate::format::FormatArgs;
 
 /// The commit that `build.rs` embeds. Replicas serve it at `/version`.
 pub const BUILD: BuildInfo = BuildInfo {
@@ -21,16 +22,14 @@ pub const CLIENT: &str = env!("KONTIKI_VERSION");
 pub struct Args {
     #[command(flatten)]
     kubeconfig: KubeconfigArgs,
-    /// Print JSON
-    #[arg(long)]
-    json: bool,
+    #[command(flatten)]
+    format: FormatArgs,
 }
 
 pub async fn run(args: Args) -> Result<()> {
     let server = server_version(&args.kubeconfig).await;
-    if args.json {
-        output::json(&to_json(server.ok()));
-        return Ok(());
+    if args.format.is_document() {
+        return args.format.print(&to_json(server.ok()));
     }
     println!("Client Version: v{CLIENT}");
     match server {

@@ -28,7 +28,8 @@ pub async fn check(
     match args.selection() {
         Ok(selection) => check_selection(report, selection),
         Err(error) if error.is::<NoCluster>() => {
-            report.warn("kubeconfig", error.to_string(), "kontiki up");
+            let remedy = "`kontiki up` starts one here; for another one, copy its kubeconfig to ~/.kube/config";
+            report.warn("kubeconfig", "there is no Kontiki cluster yet", remedy);
             return None;
         }
         Err(error) => {

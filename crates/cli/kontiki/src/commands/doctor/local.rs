@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use kontiki_client::kubeconfig::{self, KubeconfigArgs};
-use kontiki_io::files;
+use kontiki_local::clusters;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
 use kontiki_local::settings::Settings;
@@ -32,7 +32,7 @@ pub fn selected(args: &KubeconfigArgs) -> Option<Layout> {
         .iter()
         .filter_map(|file| file.parent().map(Layout::new));
     beside_files
-        .chain([Layout::new(&files::default_data_dir())])
+        .chain(clusters::all())
         .filter(|layout| settings(layout).is_some())
         .find(|layout| kubeconfig::read(&layout.kubeconfig()).is_ok_and(|it| it.server == server))
 }
@@ -41,19 +41,10 @@ pub fn settings(layout: &Layout) -> Option<Settings> {
     kontiki_config::load(&layout.settings()).ok()
 }
 
-/// The command `kontiki up` or `kontiki down` for this cluster.
-fn command(verb: &str, layout: &Layout) -> String {
-    if layout.dir() == files::default_data_dir() {
-        return format!("kontiki {verb}");
-    }
-    let dir = layout.dir().to_string_lossy();
-    let dir = shlex::try_quote(&dir).unwrap_or_default();
-    format!("kontiki {verb} --data-dir {dir}")
-}
-
 /// Returns whether any process runs.
 pub fn check(report: &mut Report, layout: &Layout) -> bool {
-    let (up, dir) = (command("up", layout), layout.dir().display());
+    let (flag, dir) = (clusters::flag(layout), layout.dir().display());
+    let up = format!("kontiki up{flag}");
     let processes = Process::all(layout);
     if processes.iter().all(|it| it.pid().is_none()) {
         report.error(CHECK, format!("the cluster in {dir} is stopped"), up);
@@ -66,10 +57,7 @@ pub fn check(report: &mut Report, layout: &Layout) -> bool {
         report.error(CHECK, format!("{failure:#}"), remedy);
     }
     if processes.iter().any(Process::runs_other_binary) {
-        let remedy = format!(
-            "run `{}`, which keeps the data, and `{up}`",
-            command("down", layout)
-        );
+        let remedy = format!("run `kontiki down{flag}`, which keeps the data, and `{up}`");
         report.warn(CHECK, "some run another build of Kontiki", remedy);
     } else if failures.is_empty() {
         report.ok(CHECK, format!("{} running, in {dir}", processes.len()));

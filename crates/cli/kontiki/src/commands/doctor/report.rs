@@ -134,13 +134,21 @@ impl Report {
             println!();
         }
         if n_errors > 0 || (is_strict && n_warnings > 0) {
-            bail!("found {errors} and {warnings}");
+            match (n_errors, n_warnings) {
+                (_, 0) => bail!("found {errors}"),
+                (0, _) => bail!("found {warnings}"),
+                _ => bail!("found {errors} and {warnings}"),
+            }
         }
         if self.is_printed {
-            println_styled!(match n_warnings {
+            let verdict = match n_warnings {
                 0 => Style::Good.of("No problems found."),
                 _ => Style::Warning.of(format!("No errors, {warnings}.")),
-            });
+            };
+            match self.count(Status::Skipped) {
+                0 => println_styled!(verdict),
+                n => println_styled!(verdict, format!(" {} skipped.", counted(n, "check"))),
+            }
         }
         Ok(())
     }

@@ -142,10 +142,10 @@ fn check_space(data_dir: &Path) -> Result<()> {
         .saturating_mul(found.fragment_size());
     if free_bytes < MIN_FREE_BYTES {
         bail!(
-            "{} has {} MiB free, but a replica needs at least {} MiB; free space, or choose another --data-dir",
+            "{} has {} free, but a replica needs at least {}; free space, or choose another --data-dir",
             data_dir.display(),
-            free_bytes >> 20,
-            MIN_FREE_BYTES >> 20
+            kontiki_io::output::size(free_bytes),
+            kontiki_io::output::size(MIN_FREE_BYTES)
         );
     }
     Ok(())
