@@ -122,7 +122,8 @@ async fn assets_have_a_strict_policy_and_an_etag() {
 
 #[tokio::test]
 async fn dashboard_can_be_turned_off() {
-    let gateway = Page(mount_on_gateway(Page::new(true).await.0, false));
+    let relay = Router::new().fallback_service(Page::new(true).await.0);
+    let gateway = Page(mount_on_gateway(relay, false));
     for page in [Page::new(false).await, gateway] {
         for path in ["/dashboard/", "/dashboard/api/session"] {
             let (code, _, status) = page.send(Request::get(path), String::new()).await;
@@ -244,7 +245,7 @@ async fn dashboard_never_shows_secret_values() {
 async fn plan_of_odd_or_huge_workloads_ends_with_an_answer() {
     let page = Page::new(true).await;
     let plan = |object: Value| page.ok(ADMIN_TOKEN, "plan", json!({"text": object.to_string()}));
-    let odd = json!({"apiVersion": "apps/v1", "kind": "Deployment",
+    let odd = json!({"apiVersion": "example.com/v1", "kind": "Deployment",
         "metadata": {"name": "web", "namespace": "later"}, "spec": {"template": "text"}});
     assert_eq!(plan(odd).await["pods"], json!([]));
 
@@ -272,6 +273,10 @@ async fn malformed_requests_are_refused() {
         let (code, status) = page.call(ADMIN_TOKEN, endpoint, Value::Null).await;
         assert_eq!(code, expected, "{endpoint}: {status}");
     }
+    let mut misspelled = pod();
+    misspelled["spec"]["container"] = json!([]);
+    let request = json!({"text": misspelled.to_string()});
+    assert_eq!(page.call(ADMIN_TOKEN, "plan", request).await.0, 422);
     // This is all that a form on another site can send.
     let form = Request::post("/dashboard/api/plan")
         .header("authorization", format!("Bearer {ADMIN_TOKEN}"))

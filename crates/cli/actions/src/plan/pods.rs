@@ -71,8 +71,8 @@ impl Batch {
             return Ok(Some(batch));
         }
         let mut pod = new["spec"]["template"].clone();
-        // The server has not validated an object whose namespace does not exist yet.
-        if !change.is_checked && PodTemplateSpec::deserialize(&pod).is_err() {
+        // A custom kind can have the name of a built-in one, and any content.
+        if PodTemplateSpec::deserialize(&pod).is_err() {
             return Ok(None);
         }
         pod["apiVersion"] = json!("v1");

@@ -32,7 +32,8 @@ pub struct ApplyRequest {
 pub async fn plan(client: &ObjectClient, request: PlanRequest) -> Result<Value> {
     let namespace = input::namespace(client, request.namespace)?;
     let manifests = input::parse_manifests(&request.text)?;
-    let mut plan = Plan::new(client, &manifests, &namespace).await?;
+    let plan = Plan::new(client, &manifests, &namespace).await;
+    let mut plan = plan.map_err(blame_schema_errors_on_text)?;
     for change in &mut plan.changes {
         change.differences = abridge(std::mem::take(&mut change.differences));
     }
@@ -46,6 +47,16 @@ pub async fn plan(client: &ObjectClient, request: PlanRequest) -> Result<Value> 
     let mut answer = plan.to_json(&forecast);
     answer["notes"] = json!(notes);
     Ok(answer)
+}
+
+/// Like upstream, the API reports an unknown field or a wrong type as an internal error, although the text is at fault.
+fn blame_schema_errors_on_text(error: anyhow::Error) -> anyhow::Error {
+    let message = format!("{error:#}");
+    if message.starts_with("failed to create typed patch object") {
+        with_reason(Reason::Invalid, message.trim_end_matches(" (500)"))
+    } else {
+        error
+    }
 }
 
 pub async fn apply(client: &mut ObjectClient, request: ApplyRequest) -> Result<Value> {
