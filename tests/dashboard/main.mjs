@@ -59,7 +59,11 @@ async function runTest(browser, name, test) {
 
 const browser = await launchBrowser();
 try {
-  for (const [name, test] of tests) await runTest(browser, name, test);
+  for (const [name, test] of tests) {
+    // A signal to this process only closes the browser.
+    assert.ok(browser.isConnected(), 'the browser has ended');
+    await runTest(browser, name, test);
+  }
 } finally {
   await browser.close();
 }

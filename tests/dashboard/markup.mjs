@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 
 import { button, link, region, rows, see, visit } from './support/browser.mjs';
-import { apply, createNamespace, event, pod, podSpec } from './support/cluster.mjs';
+import { apply, configMap, createNamespace, event, pod, podSpec } from './support/cluster.mjs';
 
 // Without a slash, this is a valid name for a Role.
 const MARKUP = '"><img src=x onerror=alert(1)><b>&amp;';
@@ -11,10 +11,9 @@ const MARKUP = '"><img src=x onerror=alert(1)><b>&amp;';
 export async function markupInNamesAndLogsStaysText({ open }) {
   await createNamespace('markup');
   const script = 'printf "\\033[31m%s\\033[0m\\n" "$TEXT"; echo "$TEXT" >/dev/termination-log; exit 1';
-  const role = (note) => {
-    const metadata = { namespace: 'markup', name: MARKUP, annotations: { note } };
-    return { apiVersion: 'rbac.authorization.k8s.io/v1', kind: 'Role', metadata };
-  };
+  const metadata = { namespace: 'markup', name: MARKUP };
+  const role = { apiVersion: 'rbac.authorization.k8s.io/v1', kind: 'Role', metadata };
+  const notes = (text) => configMap('markup', 'notes', { text });
   await apply(
     pod('markup', 'loud', { ...podSpec(script, { env: [{ name: 'TEXT', value: MARKUP }] }), restartPolicy: 'Never' }),
     event('markup', 'odd', {
@@ -22,9 +21,10 @@ export async function markupInNamesAndLogsStaysText({ open }) {
       message: MARKUP,
       involvedObject: { kind: 'Pod', namespace: 'markup', name: MARKUP },
     }),
-    role('plain'),
+    role,
+    notes('plain'),
   );
-  await apply(role(MARKUP));
+  await apply(notes(MARKUP));
 
   const page = await open();
   const showsText = async (locator) => {
@@ -44,13 +44,14 @@ export async function markupInNamesAndLogsStaysText({ open }) {
   await showsText(page.getByRole('heading', { level: 1 }));
 
   await visit(page, 'history?kind=roles.rbac.authorization.k8s.io&q=onerror');
-  await page.getByRole('link', { name: MARKUP }).click();
+  await showsText(page.getByRole('navigation', { name: 'Objects' }));
+  await visit(page, 'history?kind=configmaps&namespace=markup&name=notes');
   await showsText(region(page, 'Versions').locator('ins'));
   await button(page, 'Undo last change').click();
   await showsText(page.getByRole('dialog').locator('del'));
 
   await visit(page, 'apply');
-  await page.getByLabel('YAML or JSON').fill(JSON.stringify(role('other')));
+  await page.getByLabel('YAML or JSON').fill(JSON.stringify(notes('other')));
   await button(page, 'Plan').click();
   await showsText(region(page, 'Plan').locator('del'));
 }

@@ -21,6 +21,8 @@ export async function newPage(browser, host) {
     viewport: { width: 1360, height: 860 },
     ignoreHTTPSErrors: true,
     colorScheme: 'light',
+    // Without a GPU, animations take much of a processor.
+    reducedMotion: 'reduce',
   });
   context.setDefaultTimeout(PATIENCE_MS);
   const page = await context.newPage();

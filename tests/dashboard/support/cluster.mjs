@@ -6,7 +6,9 @@ import { createInterface } from 'node:readline';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { promisify } from 'node:util';
 
-const { KONTIKI, KUBECTL } = process.env;
+const { KONTIKI, KUBECTL, KUBECONFIG } = process.env;
+/** With the flag, kubectl fails if the file is gone. With the variable alone, it would try localhost:8080. */
+const KUBECTL_FLAGS = ['--kubeconfig', KUBECONFIG];
 
 /** How long any condition may take. It only matters when a test fails. */
 export const PATIENCE_MS = 90_000;
@@ -19,12 +21,12 @@ async function run(program, args, input) {
 }
 
 export function kubectl(...args) {
-  return run(KUBECTL, args);
+  return run(KUBECTL, [...KUBECTL_FLAGS, ...args]);
 }
 
 export function apply(...items) {
   const list = JSON.stringify({ apiVersion: 'v1', kind: 'List', items });
-  return run(KUBECTL, ['apply', '--server-side', '--validate=false', '-f', '-'], list);
+  return run(KUBECTL, [...KUBECTL_FLAGS, 'apply', '--server-side', '--validate=false', '-f', '-'], list);
 }
 
 export async function createNamespace(name) {

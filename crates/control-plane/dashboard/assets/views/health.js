@@ -10,8 +10,8 @@ import { table } from '../ui/table.js';
 /** @import {Tone} from '../model/objects.js' */
 /** @typedef {{title: string, icon: import('../ui/icons.js').IconName, value: string, detail: string, tone: Tone}} Check */
 
-/** Certificates are renewed long before, so one that gets this close to its end needs a look. */
-const CERTIFICATE_WARNING_DAYS = 30;
+/** Renewal begins 30 days before the expiry, so a certificate with less than this has missed it. */
+const CERTIFICATE_WARNING_DAYS = 21;
 
 /**
  * @param {Health} health
