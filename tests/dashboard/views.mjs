@@ -94,7 +94,9 @@ export async function podsArePagedAndFiltered({ open }) {
 
 export async function logsOfSeveralPodsAreFollowed({ open }) {
   await createNamespace('logs');
-  const talker = (replicas) => deployment('logs', 'talker', replicas, podSpec(`echo "hello from $HOSTNAME"; ${IDLE}`));
+  const env = [{ name: 'POD', valueFrom: { fieldRef: { fieldPath: 'metadata.name' } } }];
+  const talker = (replicas) =>
+    deployment('logs', 'talker', replicas, podSpec(`echo "hello from $POD"; ${IDLE}`, { env }));
   await apply(talker(1));
   const page = await open();
   await link(page, 'Applications').click();

@@ -77,10 +77,14 @@ export function startKontiki(...args) {
   };
 }
 
-/** The spec of a pod that runs a shell script. */
+/**
+ * The spec of a pod that runs a shell script. It uses the host's network, because Chromium aborts its requests whenever an
+ * interface of the machine gains or loses an address.
+ */
 export function podSpec(script, container = {}) {
   const command = ['/bin/busybox', 'sh', '-c', script];
-  return { terminationGracePeriodSeconds: 0, containers: [{ name: 'main', image: IMAGE, command, ...container }] };
+  const containers = [{ name: 'main', image: IMAGE, command, ...container }];
+  return { hostNetwork: true, terminationGracePeriodSeconds: 0, containers };
 }
 
 export function pod(namespace, name, spec) {
