@@ -194,7 +194,8 @@ kind: Pod
 metadata: {name: vital}
 spec:
   priorityClassName: system-node-critical
-  containers: [{name: main, image: "kontiki-sample:v1"}]
+  # The hook uses up the grace period, so the container only ends after it.
+  containers: [{name: main, image: "kontiki-sample:v1", lifecycle: {preStop: {sleep: {seconds: 30}}}}]
 "#;
 
 /// On system shutdown the agent terminates its pods in order of priority, reports the reason, and exits.

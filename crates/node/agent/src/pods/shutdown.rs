@@ -17,8 +17,8 @@ use crate::task::stopped;
 /// The part of the grace period that is reserved for critical pods, but at most a third of it.
 const CRITICAL_S: u64 = 10;
 const POLL: Duration = Duration::from_millis(100);
-/// Longest wait until the last statuses are committed.
-const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Longest wait after the grace period, for pods that have used all of it to be killed and for the last statuses to be committed.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns when the agent can exit: it was asked to stop, and has nothing left to do.
 pub async fn wait(
@@ -39,7 +39,7 @@ pub async fn wait(
     terminate(pods, grace_s - critical_s, false).await;
     terminate(pods, critical_s, true).await;
     let deadline = Instant::now() + FLUSH_TIMEOUT;
-    while !outbox.is_empty() && Instant::now() < deadline {
+    while (pods.is_evicting() || !outbox.is_empty()) && Instant::now() < deadline {
         tokio::time::sleep(POLL).await;
     }
 }
