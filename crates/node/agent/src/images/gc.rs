@@ -27,11 +27,15 @@ pub struct ImageCollector {
 }
 
 impl ImageCollector {
+    /// The difference counts in both directions, because the clock may have been set back.
+    fn is_due(&self, now_ms: u64) -> bool {
+        now_ms.abs_diff(self.last_ms) >= PERIOD_MS
+    }
+
     /// Removes unused images down to the low threshold, or all of them if disk space `is_low`.
     pub async fn collect(&mut self, images: &ImageManager, is_low: bool) {
         let now_ms = images.node.now_ms();
-        // The difference counts in both directions, because the clock may have been set back.
-        if !is_low && now_ms.abs_diff(self.last_ms) < PERIOD_MS {
+        if !is_low && !self.is_due(now_ms) {
             return;
         }
         self.last_ms = now_ms;
@@ -85,4 +89,18 @@ async fn remove(images: &ImageManager, id: &str, references: &BTreeSet<String>) 
         images.runtime.remove_image(id).await?;
     }
     Ok(images.runtime.image(id).await?.is_none())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::EPOCH_MS;
+
+    #[test]
+    fn collection_is_due_after_a_period_or_when_the_clock_is_set_back() {
+        let collector = ImageCollector { last_ms: EPOCH_MS };
+        assert!(!collector.is_due(EPOCH_MS + PERIOD_MS - 1));
+        assert!(collector.is_due(EPOCH_MS + PERIOD_MS));
+        assert!(collector.is_due(EPOCH_MS - 3_600_000));
+    }
 }

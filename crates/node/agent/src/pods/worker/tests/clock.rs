@@ -1,6 +1,11 @@
 //! A wall clock that is set back or forward.
 
 use super::*;
+use crate::config::{Threshold, Thresholds};
+use crate::node_pressure::{self, NodePressure};
+use crate::stats::disks::Disks;
+use crate::stats::{ContainerUsage, Usage};
+use crate::testing::{TempDir, node_info};
 
 const HOUR_MS: i64 = 3_600_000;
 
@@ -89,4 +94,48 @@ async fn pull_back_off_ignores_the_wall_clock() {
         rig.advance(4 * SECOND).await;
         assert_eq!(rig.count("pull"), 2);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn memory_pressure_ends_on_time_after_the_clock_is_set_back() {
+    let (rig, dir) = (
+        Rig::new(pod_of("Always", &[], &["main"])).await,
+        TempDir::new(),
+    );
+    let mut node = node_info(rig.wall_clock.clone(), Some(dir.to_path_buf()));
+    node.thresholds = Thresholds {
+        memory: Threshold::Bytes(1),
+        ..Thresholds::default()
+    };
+    let pressure = NodePressure::default();
+    let has_pressure = || node_pressure::check(&node, &pressure).0;
+    pressure.set_free_pod_memory(Some(0));
+    assert!(has_pressure());
+    pressure.set_free_pod_memory(None);
+    set_clock(&rig, -HOUR_MS);
+    tokio::time::advance(299 * SECOND).await;
+    assert!(has_pressure());
+    tokio::time::advance(2 * SECOND).await;
+    assert!(!has_pressure());
+}
+
+#[tokio::test(start_paused = true)]
+async fn disks_are_measured_on_time_after_the_clock_is_set_back() {
+    let rig = Rig::new(pod_of("Always", &[], &["main"])).await;
+    let disks = Disks::default();
+    let is_measured = async |id: &str| {
+        let mut usage = Usage::default();
+        usage.containers.push(ContainerUsage {
+            id: id.to_owned(),
+            ..ContainerUsage::default()
+        });
+        let volumes = &rig.agent.workers.volumes;
+        disks.fill(&rig.fake, volumes, &mut usage).await.unwrap();
+        usage.containers[0].disk.is_some()
+    };
+    assert!(is_measured("first").await);
+    set_clock(&rig, -HOUR_MS);
+    assert!(!is_measured("second").await);
+    tokio::time::advance(60 * SECOND).await;
+    assert!(is_measured("second").await);
 }
