@@ -3,6 +3,8 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use kontiki_io::output::size;
+
 use crate::{MAX_BINARY_BYTES, MAX_TRIAL_S, PART_BYTES};
 
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +47,7 @@ pub enum Error {
         "a trial must last between 1 and {MAX_TRIAL_S} seconds, and have an id of 1 to 64 characters"
     )]
     InvalidTrial,
-    #[error("{} needs {} MiB of free space, but has {}", path.display(), needed >> 20, free >> 20)]
+    #[error("{} needs {} of free space, but has {}", path.display(), size(*needed), size(*free))]
     NoSpace {
         path: PathBuf,
         needed: u64,

@@ -266,7 +266,7 @@ mod tests {
         let both = [ProcessRole::Replica, ProcessRole::Node].map(|role| found(role, |_| {}));
         assert!(
             verdict(&both, &Permissions::default())
-                .contains("needs 456 MiB of free space, but has 400")
+                .contains("needs 456 MiB of free space, but has 400 MiB")
         );
         let (known, unknown) = (["node/a".to_owned()], ["node/b".to_owned()]);
         assert_eq!(
