@@ -33,6 +33,8 @@ use crate::{csi, devices};
 
 /// Interval at which all containers are listed, in case engine events were lost.
 const RELIST_PERIOD: Duration = Duration::from_secs(60);
+/// Pause between the periodic lists of two pods. Each concurrent request to the engine takes a connection and about 75 KB.
+const RELIST_GAP: Duration = Duration::from_millis(100);
 /// Pause before subscribing to engine events again.
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
@@ -354,7 +356,7 @@ impl PodManager {
             match self.deps.runtime.events(selector).await {
                 Ok(mut events) => {
                     // Catch up on what happened before the stream was open.
-                    self.relist();
+                    self.mailboxes().iter().for_each(|mailbox| mailbox.relist());
                     while let Some(event) = events.next().await {
                         let workers = self.workers.lock();
                         if let Some(entry) = workers.get(&event.pod_uid) {
@@ -373,13 +375,15 @@ impl PodManager {
         }
     }
 
-    /// Lists containers periodically, in case an event was missed. There is one list for all pods, and only workers whose
-    /// containers differ are notified.
+    /// Has the workers list their containers periodically, one after the other, in case an event was missed.
     pub async fn relist_periodically(self: Arc<Self>) {
         let mut orphans = BTreeSet::new();
         loop {
             tokio::time::sleep(RELIST_PERIOD).await;
-            self.relist();
+            for mailbox in self.mailboxes() {
+                mailbox.relist();
+                tokio::time::sleep(RELIST_GAP).await;
+            }
             orphans = claims::sweep(&self.deps.node, &self.deps.cache, &orphans);
             if let Err(error) = self.sweep().await {
                 tracing::debug!(%error, "failed to remove orphaned pods");
@@ -387,10 +391,10 @@ impl PodManager {
         }
     }
 
-    fn relist(&self) {
+    fn mailboxes(&self) -> Vec<Arc<Mailbox>> {
         let workers = self.workers.lock();
         let running = workers.values().filter(|entry| !entry.task.is_finished());
-        running.for_each(|entry| entry.mailbox.relist());
+        running.map(|entry| Arc::clone(&entry.mailbox)).collect()
     }
 }
 
