@@ -240,6 +240,7 @@ impl Upgrader {
         }
         let to = Digest::try_from(sha256)?;
         files.find(&to)?.ok_or(Error::Missing)?;
+        files.keep_running()?;
         let (from, installed) = (files.running()?, files.installed()?);
         record.failure = None;
         record.trial = Some(Trial {

@@ -94,6 +94,17 @@ impl Files {
         Ok(Some(self.folder.binary(digest)).filter(|it| it.exists()))
     }
 
+    /// Copies the running binary into the folder if its file has been replaced, so that the process can be taken back to it.
+    pub fn keep_running(&mut self) -> Result<(), Error> {
+        let running = self.running()?;
+        if self.find(&running)?.is_some() {
+            return Ok(());
+        }
+        self.folder.create()?;
+        let path = self.folder.binary(&running);
+        copy_atomically(&self.own_content, &path, 0o700).map_err(cannot("write", &path))
+    }
+
     pub fn free_bytes(&self) -> Result<u64, Error> {
         let space = nix::sys::statvfs::statvfs(&self.data_dir).map_err(io::Error::from);
         let space = space.map_err(cannot("read", &self.data_dir))?;
@@ -237,13 +248,16 @@ impl Files {
 }
 
 fn replace(installed: &Path, new: &Path) -> io::Result<()> {
-    let temporary = installed.with_added_extension(format!("upgrade-{}", std::process::id()));
-    let replace = || {
-        let mode = installed.metadata()?.mode() & 0o777;
-        fs::copy(new, &temporary)?;
+    copy_atomically(new, installed, installed.metadata()?.mode() & 0o777)
+}
+
+fn copy_atomically(from: &Path, to: &Path, mode: u32) -> io::Result<()> {
+    let temporary = to.with_added_extension(format!("upgrade-{}", std::process::id()));
+    let copy = || {
+        fs::copy(from, &temporary)?;
         fs::set_permissions(&temporary, Permissions::from_mode(mode))?;
         File::open(&temporary)?.sync_all()?;
-        rename(&temporary, installed)
+        rename(&temporary, to)
     };
-    replace().inspect_err(|_| drop(fs::remove_file(&temporary)))
+    copy().inspect_err(|_| drop(fs::remove_file(&temporary)))
 }

@@ -167,6 +167,21 @@ fn only_one_trial_runs_at_a_time() {
 }
 
 #[test]
+fn running_binary_is_kept_for_going_back_if_a_package_has_replaced_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start(dir.path(), "server");
+    let (installed, running) = (dir.path().join("bin/kontiki"), dir.path().join("running"));
+    fs::rename(&installed, &running).unwrap();
+    fs::write(&installed, new()).unwrap();
+    process.files().own_content = running;
+    process.upgrade();
+
+    let old_digest = inspect(&fake(0)).unwrap().digest;
+    let kept = process.files().find(&old_digest).unwrap();
+    assert_eq!(fs::read(kept.unwrap()).unwrap(), fake(0));
+}
+
+#[test]
 fn shared_binary_is_only_replaced_where_no_package_owns_it() {
     let dir = tempfile::tempdir().unwrap();
     let [mut server, mut agent] = ["server", "agent"].map(|name| Process::start(dir.path(), name));
