@@ -86,6 +86,13 @@ impl Rollout<'_> {
                 super::processes(n_upgraded)
             );
         }
+        // A lost connection looks like a process that does not return.
+        if let Err(error) = retry(PATIENCE, async || self.cluster.health().await).await {
+            bail!(
+                "{failure}; the cluster does not answer ({error}), so {} stay on the new binary",
+                super::processes(n_upgraded)
+            );
+        }
         println!("Taking the others back");
         let mut n_stuck = 0;
         for step in done.iter().rev() {
