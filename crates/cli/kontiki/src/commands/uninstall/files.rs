@@ -4,40 +4,41 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use kontiki_config::ServerConfig;
+use kontiki_config::{AgentConfig, GatewayConfig, PKI, ServerConfig};
 
 use crate::commands::install::machine::{
     CONFIG_DIR, Machine, Role, RoleConfig, STATE_DIR, remove_file,
 };
 use crate::commands::install::units::{LOCAL_PROGRAM, LOCAL_UNITS, PACKAGED_PROGRAM, TEMPLATE};
 
-/// What the services create in a data directory, up to the first dot of the name. Only these are deleted from a directory that an
-/// administrator has chosen, because it may be shared, like `/srv`. The keys and the identity come last: as long as they exist, a
-/// repeated `uninstall` knows what the directory is.
-const DATA_FILES: [&str; 22] = [
+/// What a replica creates in its data directory, up to the first dot of the name. Only a role's own files are deleted from a
+/// directory that an administrator has chosen, because it may be shared, like `/srv`. The identity and the keys come last: as long
+/// as they exist, a repeated `uninstall` knows what the directory is.
+const SERVER_FILES: &[&str] = &[
+    "had-store",
+    "had-vote",
+    "manifests",
+    "other-cluster",
+    "store",
+    "kubeconfig",
+    "identity",
+];
+/// The same for a node.
+const AGENT_FILES: &[&str] = &[
     "checkpoints",
     "cluster-id",
     "cni",
-    "config-checked",
     "device-plugins",
     "devices",
     "firewalld",
-    "had-store",
-    "had-vote",
     "local-volumes",
-    "manifests",
-    "other-cluster",
     "pods",
     "pulled-images",
     "seccomp",
     "static-pods",
-    "store",
-    "upgrade",
-    "kubeconfig",
-    "replicas",
-    "identity",
-    "pki",
 ];
+/// What all roles create. If several have the same directory, these go with the last one.
+const COMMON_FILES: &[&str] = &["config-checked", "upgrade", "replicas", "pki"];
 /// What may follow these names.
 const DATA_SUFFIXES: [&str; 5] = ["", ".json", ".toml", ".before-recovery", ".recovered"];
 /// The units of `cluster-configs/` that save snapshots.
@@ -62,7 +63,19 @@ pub fn remove_role<T: RoleConfig>(
 ) -> Result<()> {
     let dir = config.data_dir();
     let is_default = dir == machine.path(T::default().data_dir());
-    remove_data(dir, is_default && !dir.is_symlink(), left)?;
+    let real = dir.canonicalize().unwrap_or_else(|_| dir.to_owned());
+    let others = other_data_dirs(machine, T::ROLE)?;
+    let mut names = match T::ROLE {
+        Role::Server => SERVER_FILES.to_vec(),
+        Role::Agent => AGENT_FILES.to_vec(),
+        Role::Gateway => Vec::new(),
+    };
+    if !others.contains(&real) {
+        names.extend_from_slice(COMMON_FILES);
+    }
+    let is_shared = others.iter().any(|path| path.starts_with(&real));
+    let is_own = is_default && !dir.is_symlink() && !is_shared;
+    remove_data(dir, &names, is_own, left)?;
     let drop_ins = format!("{LOCAL_UNITS}/{}.d", T::ROLE.unit());
     remove_all(&machine.path(drop_ins))?;
     remove_file(&machine.token(T::ROLE))?;
@@ -70,14 +83,29 @@ pub fn remove_role<T: RoleConfig>(
     remove_file(&machine.config(T::ROLE))
 }
 
-/// Deletes a data directory: everything in it if it `is_own`, and otherwise the files that services create.
-fn remove_data(dir: &Path, is_own: bool, left: &mut Vec<String>) -> Result<()> {
+/// The real paths of the data directories of the other roles that are still installed.
+fn other_data_dirs(machine: &Machine, role: Role) -> Result<Vec<PathBuf>> {
+    let server = machine.load_resolved::<ServerConfig>()?;
+    let agent = machine.load_resolved::<AgentConfig>()?;
+    let gateway = machine.load_resolved::<GatewayConfig>()?;
+    let dirs = [
+        (Role::Server, server.map(|it| it.data_dir)),
+        (Role::Agent, agent.map(|it| it.data_dir)),
+        (Role::Gateway, gateway.map(|it| it.data_dir)),
+    ];
+    let others = dirs.into_iter().filter(|(other, _)| *other != role);
+    let real = others.filter_map(|(_, dir)| dir?.canonicalize().ok());
+    Ok(real.collect())
+}
+
+/// Deletes a data directory: everything in it if it `is_own`, and otherwise the files with these names.
+fn remove_data(dir: &Path, names: &[&str], is_own: bool, left: &mut Vec<String>) -> Result<()> {
     let Ok(real) = dir.canonicalize() else {
         return Ok(());
     };
     let mut paths = Vec::new();
     let mut entries = list(&real);
-    for name in DATA_FILES {
+    for &name in names {
         let is_match = |path: &mut PathBuf| {
             let found = file_name(path);
             let suffix = found.trim_end_matches(".new").strip_prefix(name);
@@ -91,14 +119,17 @@ fn remove_data(dir: &Path, is_own: bool, left: &mut Vec<String>) -> Result<()> {
     let table = fs::read_to_string("/proc/self/mounts").context("cannot list the mounts")?;
     check_no_mounts(&paths, &table)?;
     paths.iter().try_for_each(|path| remove_all(path))?;
-    if dir.is_symlink() {
+    // Another role that keeps its keys here may reach them through the same link.
+    if dir.is_symlink() && !real.join(PKI).exists() {
         remove_file(dir)?;
     }
+    let kept = format!(
+        "{} is kept, because it has other files or is a mount point",
+        real.display()
+    );
+    left.retain(|task| *task != kept);
     if fs::remove_dir(&real).is_err() {
-        let real = real.display();
-        left.push(format!(
-            "{real} is kept, because it has other files or is a mount point"
-        ));
+        left.push(kept);
     }
     Ok(())
 }
@@ -251,13 +282,34 @@ mod tests {
         fs::write(dir.join("identity.toml.new"), "").unwrap();
         std::os::unix::fs::symlink(dir.join("www"), dir.join("manifests")).unwrap();
         let mut left = Vec::new();
-        remove_data(&dir, false, &mut left).unwrap();
+        let own = [SERVER_FILES, COMMON_FILES].concat();
+        remove_data(&dir, &own, false, &mut left).unwrap();
         let mut names: Vec<String> = list(&dir).iter().map(|it| file_name(it)).collect();
         names.sort();
         assert_eq!(names, ["store.old", "www"]);
         assert_eq!(left.len(), 1);
-        remove_data(&dir, true, &mut left).unwrap();
+        remove_data(&dir, &own, true, &mut left).unwrap();
         assert!(!dir.exists());
+    }
+
+    #[test]
+    fn node_leaves_the_files_of_a_replica_in_the_same_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::at(root.path());
+        for dir in ["srv/store", "srv/pki", "srv/pods", CONFIG_DIR] {
+            fs::create_dir_all(machine.path(dir)).unwrap();
+        }
+        for role in [Role::Server, Role::Agent] {
+            fs::write(machine.config(role), "data-dir = 'srv'").unwrap();
+        }
+        let agent: AgentConfig = machine.load_resolved().unwrap().unwrap();
+        let server: ServerConfig = machine.load_resolved().unwrap().unwrap();
+        let mut left = Vec::new();
+        remove_role(&machine, &agent, &mut left).unwrap();
+        let exists = |path: &str| machine.path(path).exists();
+        assert!(exists("srv/store") && exists("srv/pki") && !exists("srv/pods"));
+        remove_role(&machine, &server, &mut left).unwrap();
+        assert!(!exists("srv") && left.is_empty(), "{left:?}");
     }
 
     #[test]
