@@ -73,8 +73,14 @@ pub fn remove_role<T: RoleConfig>(
     if !others.contains(&real) {
         names.extend_from_slice(COMMON_FILES);
     }
-    let is_shared = others.iter().any(|path| path.starts_with(&real));
-    let is_own = is_default && !dir.is_symlink() && !is_shared;
+    let records = records(machine)?;
+    let is_shared = others
+        .iter()
+        .chain(&records)
+        .any(|path| path.starts_with(&real));
+    // Without a config, as in a second run, nothing says what the other files in the directory are.
+    let is_known = machine.config(T::ROLE).exists();
+    let is_own = is_default && is_known && !dir.is_symlink() && !is_shared;
     remove_data(dir, &names, is_own, left)?;
     let drop_ins = format!("{LOCAL_UNITS}/{}.d", T::ROLE.unit());
     remove_all(&machine.path(drop_ins))?;
@@ -96,6 +102,14 @@ fn other_data_dirs(machine: &Machine, role: Role) -> Result<Vec<PathBuf>> {
     let others = dirs.into_iter().filter(|(other, _)| *other != role);
     let real = others.filter_map(|(_, dir)| dir?.canonicalize().ok());
     Ok(real.collect())
+}
+
+/// The real paths of the replica's backups and audit log, which are meant to outlast it.
+fn records(machine: &Machine) -> Result<Vec<PathBuf>> {
+    let config = machine.load::<ServerConfig>()?.unwrap_or_default();
+    let backups = config.backup.map(|it| PathBuf::from(it.to));
+    let paths = backups.into_iter().chain(config.audit_log_file);
+    Ok(paths.filter_map(|path| path.canonicalize().ok()).collect())
 }
 
 /// Deletes a data directory: everything in it if it `is_own`, and otherwise the files with these names.
@@ -223,7 +237,7 @@ pub async fn remove_shared(
     Ok(())
 }
 
-/// Names the files outside of a replica's data directory that are never deleted, because they are meant to outlast it.
+/// Names the files of a replica that are not deleted, because they are meant to outlast it.
 pub fn list_kept(machine: &Machine, config: &ServerConfig, left: &mut Vec<String>) {
     let backups = config.backup.as_ref().map(|it| PathBuf::from(&it.to));
     for (what, path) in [
@@ -310,6 +324,23 @@ mod tests {
         assert!(exists("srv/store") && exists("srv/pki") && !exists("srv/pods"));
         remove_role(&machine, &server, &mut left).unwrap();
         assert!(!exists("srv") && left.is_empty(), "{left:?}");
+    }
+
+    #[test]
+    fn backups_in_the_default_data_directory_stay_also_in_a_second_run() {
+        let root = tempfile::tempdir().unwrap();
+        let machine = Machine::at(root.path());
+        let server = machine.resolve(ServerConfig::default());
+        let [store, backups] = ["store", "backups"].map(|name| server.data_dir.join(name));
+        for dir in [&store, &backups, &machine.path(CONFIG_DIR)] {
+            fs::create_dir_all(dir).unwrap();
+        }
+        let text = format!("[backup]\nto = '{}'", backups.display());
+        fs::write(machine.config(Role::Server), text).unwrap();
+        for _ in 0..2 {
+            remove_role(&machine, &server, &mut Vec::new()).unwrap();
+            assert!(backups.exists() && !store.exists());
+        }
     }
 
     #[test]
