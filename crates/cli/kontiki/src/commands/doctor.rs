@@ -35,7 +35,11 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     let given = args.data_dir.as_deref().map(local::in_dir).transpose()?;
     let own_kubeconfig = given.as_ref().map(|it| it.kubeconfig());
-    let kubeconfig = args.kubeconfig.or_file(own_kubeconfig);
+    let mut kubeconfig = args.kubeconfig.or_file(own_kubeconfig);
+    // `install` gives the cluster to the caller of sudo, so root has no kubeconfig of its own.
+    if kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>()) {
+        kubeconfig = kubeconfig.or_file(machine::replica_kubeconfig(&args.config_dir));
+    }
     let is_newcomer = kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>());
     let local = given.or_else(|| local::selected(&kubeconfig));
     let settings = local.as_ref().and_then(local::settings);

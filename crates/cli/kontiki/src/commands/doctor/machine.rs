@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
 use kontiki_client::json::text;
+use kontiki_config::ServerConfig;
 use kontiki_io::files;
 use kontiki_io::output::size;
 use kontiki_local::docker;
@@ -14,6 +15,7 @@ use kontiki_local::settings::{check_free, loopback};
 use serde_json::Value;
 
 use super::report::{Report, in_time};
+use crate::commands::install::access;
 use crate::commands::member::LOW_DISK_BYTES;
 use crate::preflight;
 
@@ -189,6 +191,12 @@ pub fn configs(report: &mut Report, dir: &Path) -> bool {
     has_agent
 }
 
+/// The administrator's kubeconfig of a replica that is installed here, if this user can see it.
+pub fn replica_kubeconfig(dir: &Path) -> Option<PathBuf> {
+    let config: ServerConfig = kontiki_config::load(&dir.join("server.toml")).ok()?;
+    Some(access::kubeconfig(&config)).filter(|path| path.exists())
+}
+
 fn check_config(role: &str, path: &Path) -> Result<()> {
     let findings = match role {
         "server" => preflight::server(&kontiki_config::load(path)?),
@@ -207,6 +215,17 @@ mod tests {
     fn kubectl_versions_of_distributions_are_understood() {
         let versions = ["v1.20.2", "v1.32.4-dispatcher", "v0.0.0-master"];
         assert_eq!(versions.map(minor), [Some(20), Some(32), None]);
+    }
+
+    #[test]
+    fn kubeconfig_of_an_installed_replica_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = format!("data-dir = '{}'", dir.path().display());
+        std::fs::write(dir.path().join("server.toml"), config).unwrap();
+        assert_eq!(replica_kubeconfig(dir.path()), None);
+        let path = dir.path().join("kubeconfig");
+        std::fs::write(&path, "").unwrap();
+        assert_eq!(replica_kubeconfig(dir.path()), Some(path));
     }
 
     #[test]
