@@ -59,6 +59,15 @@ fn newcomer_is_told_what_to_install() {
 }
 
 #[test]
+fn engine_of_an_installed_node_is_the_one_in_its_config() {
+    let home = tempfile::tempdir().unwrap();
+    let config = format!("docker-host = 'unix://{}/own.sock'", home.path().display());
+    std::fs::write(home.path().join("agent.toml"), config).unwrap();
+    let finding = finding(&doctor(home.path(), &["--json"], &[]), "docker");
+    assert!(finding.to_string().contains("own.sock"), "{finding}");
+}
+
+#[test]
 fn running_cluster_passes_and_stopped_one_fails() {
     let cluster = LocalCluster::up(1, 0);
     let kubeconfig = cluster.kubeconfig();

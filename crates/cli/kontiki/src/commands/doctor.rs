@@ -49,7 +49,7 @@ pub async fn run(args: Args) -> Result<()> {
     machine::kubectl(&mut report).await;
     let has_agent = machine::configs(&mut report, &args.config_dir);
     if is_newcomer || has_agent || settings.as_ref().is_some_and(|it| it.nodes > 0) {
-        machine::node_requirements(&mut report).await;
+        machine::node_requirements(&mut report, &args.config_dir).await;
     }
     if is_newcomer || has_agent || local.is_some() {
         machine::resources(&mut report, local.as_ref());

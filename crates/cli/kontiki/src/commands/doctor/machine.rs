@@ -6,7 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
 use kontiki_client::json::text;
-use kontiki_config::ServerConfig;
+use kontiki_config::{AgentConfig, ServerConfig};
 use kontiki_io::files;
 use kontiki_io::output::size;
 use kontiki_local::docker;
@@ -78,8 +78,10 @@ fn find_program(name: &str, more_dirs: &[&str]) -> Option<PathBuf> {
 }
 
 /// Checks what nodes on this machine need.
-pub async fn node_requirements(report: &mut Report) {
-    let host = docker::host();
+pub async fn node_requirements(report: &mut Report, config_dir: &Path) {
+    // An installed node uses the engine of its config, whatever this shell's environment says.
+    let agent = kontiki_config::load::<AgentConfig>(&config_dir.join("agent.toml"));
+    let host = agent.map_or_else(|_| docker::host(), |it| it.docker_host);
     match docker::check(&host).await {
         Ok(()) => report.ok("docker", format!("the engine answers at {host}")),
         Err(error) => report.error("docker", format!("{error:#}"), docker_remedy(&error)),
