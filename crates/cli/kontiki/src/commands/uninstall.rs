@@ -104,6 +104,14 @@ async fn find<T: RoleConfig>(machine: &Machine) -> Result<Option<T>> {
     }
     let config = machine.resolve(T::default());
     let state = machine.systemd().state(&T::ROLE.unit()).await?;
+    // Its unit names another config. A replica would pass for one that has never joined, and be stopped whatever the quorum.
+    if state.pid.is_some() && !config.data_dir().exists() {
+        let (unit, path) = (T::ROLE.unit(), machine.config(T::ROLE));
+        bail!(
+            "{unit} runs without {}, so its data cannot be found; copy its config there and try again. Nothing was changed",
+            path.display()
+        );
+    }
     let exists = config.data_dir().exists() || state.is_enabled || !state.is_stopped;
     Ok(exists.then_some(config))
 }
