@@ -35,7 +35,11 @@ pub struct Args {
 pub async fn run(args: Args) -> Result<()> {
     let given = args.data_dir.as_deref().map(local::in_dir).transpose()?;
     let own_kubeconfig = given.as_ref().map(|it| it.kubeconfig());
-    let kubeconfig = args.kubeconfig.or_file(own_kubeconfig);
+    let mut kubeconfig = args.kubeconfig.or_file(own_kubeconfig);
+    // `install` gives the cluster to the caller of sudo, so root has no kubeconfig of its own.
+    if kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>()) {
+        kubeconfig = kubeconfig.or_file(machine::replica_kubeconfig(&args.config_dir));
+    }
     let is_newcomer = kubeconfig.selection().is_err_and(|it| it.is::<NoCluster>());
     let local = given.or_else(|| local::selected(&kubeconfig));
     let settings = local.as_ref().and_then(local::settings);
@@ -45,7 +49,7 @@ pub async fn run(args: Args) -> Result<()> {
     machine::kubectl(&mut report).await;
     let has_agent = machine::configs(&mut report, &args.config_dir);
     if is_newcomer || has_agent || settings.as_ref().is_some_and(|it| it.nodes > 0) {
-        machine::node_requirements(&mut report).await;
+        machine::node_requirements(&mut report, &args.config_dir).await;
     }
     if is_newcomer || has_agent || local.is_some() {
         machine::resources(&mut report, local.as_ref());

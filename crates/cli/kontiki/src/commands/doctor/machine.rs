@@ -6,6 +6,7 @@ use std::process::Stdio;
 
 use anyhow::{Context as _, Result};
 use kontiki_client::json::text;
+use kontiki_config::{AgentConfig, ServerConfig};
 use kontiki_io::files;
 use kontiki_io::output::size;
 use kontiki_local::docker;
@@ -14,6 +15,7 @@ use kontiki_local::settings::{check_free, loopback};
 use serde_json::Value;
 
 use super::report::{Report, in_time};
+use crate::commands::install::access;
 use crate::commands::member::LOW_DISK_BYTES;
 use crate::preflight;
 
@@ -76,8 +78,10 @@ fn find_program(name: &str, more_dirs: &[&str]) -> Option<PathBuf> {
 }
 
 /// Checks what nodes on this machine need.
-pub async fn node_requirements(report: &mut Report) {
-    let host = docker::host();
+pub async fn node_requirements(report: &mut Report, config_dir: &Path) {
+    // An installed node uses the engine of its config, whatever this shell's environment says.
+    let agent = kontiki_config::load::<AgentConfig>(&config_dir.join("agent.toml"));
+    let host = agent.map_or_else(|_| docker::host(), |it| it.docker_host);
     match docker::check(&host).await {
         Ok(()) => report.ok("docker", format!("the engine answers at {host}")),
         Err(error) => report.error("docker", format!("{error:#}"), docker_remedy(&error)),
@@ -189,6 +193,12 @@ pub fn configs(report: &mut Report, dir: &Path) -> bool {
     has_agent
 }
 
+/// The administrator's kubeconfig of a replica that is installed here, if this user can see it.
+pub fn replica_kubeconfig(dir: &Path) -> Option<PathBuf> {
+    let config: ServerConfig = kontiki_config::load(&dir.join("server.toml")).ok()?;
+    Some(access::kubeconfig(&config)).filter(|path| path.exists())
+}
+
 fn check_config(role: &str, path: &Path) -> Result<()> {
     let findings = match role {
         "server" => preflight::server(&kontiki_config::load(path)?),
@@ -207,6 +217,17 @@ mod tests {
     fn kubectl_versions_of_distributions_are_understood() {
         let versions = ["v1.20.2", "v1.32.4-dispatcher", "v0.0.0-master"];
         assert_eq!(versions.map(minor), [Some(20), Some(32), None]);
+    }
+
+    #[test]
+    fn kubeconfig_of_an_installed_replica_is_found() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = format!("data-dir = '{}'", dir.path().display());
+        std::fs::write(dir.path().join("server.toml"), config).unwrap();
+        assert_eq!(replica_kubeconfig(dir.path()), None);
+        let path = dir.path().join("kubeconfig");
+        std::fs::write(&path, "").unwrap();
+        assert_eq!(replica_kubeconfig(dir.path()), Some(path));
     }
 
     #[test]
