@@ -11,9 +11,9 @@ use kontiki_config::{AgentConfig, MemberConfig, STORE, ServerConfig};
 use kontiki_io::files;
 use kontiki_pki::{API_CA_NAME, Authority, FRONT_PROXY_CA_NAME, PEER_CA_NAME, Subject};
 
-use super::docker;
 use super::layout::Layout;
 use super::settings::{Settings, loopback};
+use super::{clusters, docker};
 
 /// Deletes the files of a start that was interrupted before it wrote the settings. An incomplete key pair would block the next.
 pub fn remove_unfinished(layout: &Layout) -> Result<()> {
@@ -21,8 +21,9 @@ pub fn remove_unfinished(layout: &Layout) -> Result<()> {
     let mut folders = std::fs::read_dir(&data).into_iter().flatten().flatten();
     if folders.any(|folder| folder.path().join(STORE).exists()) {
         bail!(
-            "{} is missing, but the cluster has data; restore the file, or delete the cluster with `kontiki down --purge`",
-            layout.settings().display()
+            "{} is missing, but the cluster has data; restore the file, or delete the cluster with `kontiki down --purge{}`",
+            layout.settings().display(),
+            clusters::flag(layout)
         );
     }
     for folder in [layout.pki(), data, layout.configs()] {
@@ -213,6 +214,7 @@ mod tests {
         std::fs::create_dir(layout.data("server-1").join(STORE)).unwrap();
         let error = remove_unfinished(&layout).unwrap_err().to_string();
         assert!(error.contains("cluster.toml is missing"), "{error}");
+        assert!(error.contains("--purge --data-dir "), "{error}");
         assert!(layout.data("server-1").join(STORE).exists());
     }
 }

@@ -95,9 +95,10 @@ pub async fn stop(layout: &Layout, purge: bool) -> Result<()> {
     progress.begin("control plane");
     let n_servers = stop_all(layout, |_| true).await?;
     progress.end(&format!("{n_servers} replicas stopped"));
-    cleaned.context(
-        "some containers or networks remain; fix the following and run `kontiki down` again",
-    )
+    cleaned.with_context(|| {
+        let flag = clusters::flag(layout);
+        format!("some containers or networks remain; fix the following and run `kontiki down{flag}` again")
+    })
 }
 
 /// Stops the processes that `is_chosen` accepts, and returns their number.

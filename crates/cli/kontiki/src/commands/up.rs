@@ -144,8 +144,9 @@ pub async fn run(args: Args) -> Result<()> {
     drop(lock);
     println!("\nKontiki is up after {}.", progress.total());
     if Process::all(&layout).iter().any(Process::runs_other_binary) {
+        let flag = clusters::flag(&layout);
         println!(
-            "Some processes run a different build. Run `kontiki down`, then `kontiki up`, to restart them."
+            "Some processes run a different build. Run `kontiki down{flag}`, then `kontiki up{flag}`, to restart them."
         );
     }
     print_next_steps(&layout, &settings);
