@@ -33,6 +33,11 @@ pub async fn run(args: Args) -> Result<()> {
     let layout = args.cluster.layout()?;
     let has_cluster = layout.has_cluster()?;
     check_owner(&layout)?;
+    // Other programs have a `cluster.toml` too. A cluster whose settings are damaged still has its token.
+    if has_cluster && !layout.admin_token().exists() {
+        kontiki_config::load::<Settings>(&layout.settings())
+            .with_context(|| format!("no cluster in {}", layout.dir().display()))?;
+    }
     // An interrupted start or purge may have left keys and other files, but no settings.
     let has_cluster_files = has_cluster || layout.has_cluster_files();
     if has_cluster || (has_cluster_files && layout.run().exists()) {
@@ -181,14 +186,17 @@ mod tests {
         let other = dir.path().join("run/other.pid");
         std::fs::create_dir(dir.path().join("run")).unwrap();
         std::fs::write(&other, "1").unwrap();
-        let args = Args {
+        let args = || Args {
             cluster: ClusterArgs {
                 name: None,
                 data_dir: Some(dir.path().to_owned()),
             },
             purge: true,
         };
-        run(args).await.unwrap();
+        run(args()).await.unwrap();
+        assert!(other.exists());
+        std::fs::write(dir.path().join("cluster.toml"), "region = \"north\"\n").unwrap();
+        assert!(run(args()).await.is_err());
         assert!(other.exists());
     }
 }
