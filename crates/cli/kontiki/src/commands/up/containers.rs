@@ -49,13 +49,7 @@ impl ContainerArgs {
             .await
             .context(advice)?;
         image::find_nft().context(advice)?;
-        for Folder { source, .. } in &containers.mounts {
-            ensure!(
-                Path::new(source).exists(),
-                "the mounted folder {source} no longer exists; restore it, or run `kontiki up{} --mount none`",
-                clusters::flag(layout)
-            );
-        }
+        check_folders(layout, &containers.mounts)?;
         Ok(Some(containers))
     }
 
@@ -106,6 +100,24 @@ impl ContainerArgs {
         }
         Ok(Some(folders))
     }
+}
+
+fn check_folders(layout: &Layout, folders: &[Folder]) -> Result<()> {
+    let data_dir = layout.dir().canonicalize().ok();
+    for Folder { source, .. } in folders {
+        let path = Path::new(source);
+        ensure!(
+            path.exists(),
+            "the mounted folder {source} no longer exists; restore it, or run `kontiki up{} --mount none`",
+            clusters::flag(layout)
+        );
+        ensure!(
+            data_dir.as_ref().is_none_or(|dir| !path.starts_with(dir)),
+            "the mounted folder {source} would be deleted with the cluster; choose one outside {}",
+            layout.dir().display()
+        );
+    }
+    Ok(())
 }
 
 fn parse_folder(text: &str) -> Result<Folder> {
@@ -182,5 +194,20 @@ mod tests {
         ] {
             assert!(args(false, mounts).folders().is_err(), "{mounts:?}");
         }
+    }
+
+    #[test]
+    fn folders_that_a_purge_would_delete_are_refused() {
+        let dir = tempfile::tempdir().unwrap();
+        let layout = Layout::new(&dir.path().join("cluster"));
+        let inside = layout.dir().join("site");
+        std::fs::create_dir_all(&inside).unwrap();
+        let is_allowed = |path: &Path| {
+            let folder = parse_folder(path.to_str().unwrap()).unwrap();
+            check_folders(&layout, &[folder]).is_ok()
+        };
+        assert!(is_allowed(dir.path()));
+        assert!(!is_allowed(layout.dir()));
+        assert!(!is_allowed(&inside));
     }
 }
