@@ -102,6 +102,14 @@ impl Process {
         self.name.starts_with("node-")
     }
 
+    /// Whether this is another path of its config file, such as one with `..` or a symbolic link.
+    fn is_config(&self, path: &str) -> bool {
+        let path = Path::new(path);
+        path.is_absolute()
+            && path.file_name() == self.config.file_name()
+            && matches!((path.canonicalize(), self.config.canonicalize()), (Ok(a), Ok(b)) if a == b)
+    }
+
     fn write_pid_file(&self, pid: &str) -> Result<()> {
         files::write_private(&self.pid_file, format!("{pid}\n").as_bytes())
     }
@@ -119,7 +127,7 @@ impl Process {
         let is_ours = if command.is_empty() {
             name.contains(&format!("({PROGRAM}"))
         } else {
-            command.contains(&*config)
+            command.contains(&*config) || command.split('\0').any(|word| self.is_config(word))
         };
         let n_threads = fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
         let has_ended = rest.starts_with('Z') && n_threads <= 1;
@@ -266,6 +274,11 @@ mod tests {
         assert_eq!(process.pid(), None);
         Process::adopt_orphans(&layout).unwrap();
         assert_eq!(process.pid(), Some(Pid::from_raw(child.id() as i32)));
+        // The same directory by another path.
+        fs::create_dir(layout.configs()).unwrap();
+        fs::write(layout.config("server-1"), "").unwrap();
+        let detour = Layout::new(&layout.configs().join(".."));
+        assert_eq!(Process::new(&detour, "server-1").pid(), process.pid());
         process.stop().await.unwrap();
         assert!(process.pid().is_none() && Process::all(&layout).is_empty());
         let _ = child.wait();
