@@ -30,7 +30,9 @@ pub(super) async fn wait_for_change(known: &Ports) -> Ports {
         let counters = Some(counters());
         let is_due = tokio::time::Instant::now() >= deadline;
         if is_due || counters != last_counters {
-            let ports = read();
+            // This takes many milliseconds, and the caller's only thread carries all connections.
+            let ports = tokio::task::spawn_blocking(read).await;
+            let ports = ports.unwrap_or_else(|_| known.clone());
             if is_due || ports != *known {
                 return ports;
             }
