@@ -24,6 +24,7 @@ mod node_containers;
 mod outages;
 mod purge;
 mod registry;
+mod restarts;
 mod rolling_update;
 mod run_once;
 mod runtime_class;
