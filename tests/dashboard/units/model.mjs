@@ -82,6 +82,8 @@ test('health warns of a lost quorum, expiring certificates, and late or failed b
     'warn: 3 days left',
     'warn: 5 min ago',
   ]);
-  assert.equal(findings({ last: last(30), lastError: { ageSeconds: 90 } })[3], 'ok: 30 s ago');
+  assert.equal(findings({ last: last(30), lastError: null })[3], 'ok: 30 s ago');
+  // The backup was stored, and removing old ones failed within the same second.
+  assert.equal(findings({ last: last(30), lastError: { ageSeconds: 30 } })[3], 'bad: 30 s ago');
   assert.equal(findings({ last: last(90), lastError: { ageSeconds: 30 } })[3], 'bad: 1 min ago');
 });

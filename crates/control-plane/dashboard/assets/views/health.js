@@ -57,9 +57,8 @@ const backup = ({ backup }) => {
   if (!backup) return { value: 'None', detail: 'No backups are scheduled', tone: 'idle' };
   const { last, lastError, intervalSeconds } = backup;
   const value = last ? `${duration(last.ageSeconds)} ago` : 'None yet';
-  if (lastError && (!last || lastError.ageSeconds < last.ageSeconds)) {
-    return { value, detail: `The last attempt failed: ${lastError.message}`, tone: 'bad' };
-  }
+  // An attempt that succeeds clears the error.
+  if (lastError) return { value, detail: `The last attempt failed: ${lastError.message}`, tone: 'bad' };
   const schedule = `every ${duration(intervalSeconds)}`;
   if (!last) return { value, detail: `Scheduled ${schedule}`, tone: 'idle' };
   return {
