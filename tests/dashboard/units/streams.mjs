@@ -5,6 +5,7 @@ import { test } from 'node:test';
 
 import { Collection } from '../../../crates/control-plane/dashboard/assets/client/collection.js';
 import { LogStream } from '../../../crates/control-plane/dashboard/assets/client/log-stream.js';
+import { LogFeed } from '../../../crates/control-plane/dashboard/assets/model/log-feed.js';
 import { fakeServer } from '../support/fake-server.mjs';
 
 const object = (name, resourceVersion) => ({ metadata: { uid: name, name, namespace: '', resourceVersion } });
@@ -81,4 +82,24 @@ test('a log resumes without losing or repeating lines', async (t) => {
   assert.equal(second.query.sinceTime, '2026-01-01T00:00:01Z');
   second.accept(bytes, Buffer.from(`2026-01-01T00:00:02Z ${'x'.repeat(100_000)}\n`));
   assert.deepEqual(lines, ['één', 'two', 'three', `${'x'.repeat(16_384)} …`]);
+});
+
+test('a restart that the page notices late repeats no lines', async (t) => {
+  const next = fakeServer();
+  const feed = new LogFeed(false);
+  t.after(() => feed.close());
+  const pod = { uid: 'u', namespace: 'default', name: 'web' };
+  const follow = (run) => feed.follow([{ pod, container: { name: 'main', run, isRunning: true } }]);
+  const line = (second, text) => Buffer.from(`2026-01-01T00:00:0${second}Z ${text}\n`);
+
+  follow('first');
+  const first = await next();
+  first.accept(line(1, 'old'));
+  first.close();
+  // A hidden tab does not draw, so the stream of the first run reconnects, and gets the second.
+  (await next()).accept(line(2, 'new'));
+  follow('second');
+  (await next()).accept(line(2, 'new'), line(3, 'newer'));
+  const texts = feed.entries().map(({ text }) => text);
+  assert.deepEqual(texts, ['old', 'new', 'newer']);
 });

@@ -32,9 +32,11 @@ export class LogStream {
    * @param {string} path
    * @param {{container: string, previous: string}} query
    * @param {(line: Line) => void} onLine
+   * @param {LogStream} [earlier] The stream of the container's run before, which may have read on into this run.
    */
-  constructor(path, query, onLine) {
+  constructor(path, query, onLine, earlier) {
     this.#onLine = onLine;
+    if (earlier) this.#last = earlier.#last;
     this.#run(path, query);
   }
 

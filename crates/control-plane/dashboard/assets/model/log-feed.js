@@ -22,7 +22,7 @@ export class LogFeed {
   #entries = [];
   /**
    * By the run of a container.
-   * @type {Map<string, {stream: LogStream, name: string, series: number}>}
+   * @type {Map<string, {stream: LogStream, uid: string, name: string, series: number}>}
    */
   #streams = new Map();
   #nextId = 0;
@@ -46,8 +46,10 @@ export class LogFeed {
       const key = `${pod.uid}/${container.name}/${container.run}`;
       let followed = before.get(key);
       if (!followed) {
-        const series = [...before.values()].find((it) => it.name === name)?.series ?? this.#nextSeries++;
-        followed = { stream: this.#open(pod, container, series), name, series };
+        const namesake = [...before.values()].find((it) => it.name === name);
+        const series = namesake?.series ?? this.#nextSeries++;
+        const earlier = namesake && namesake.uid === pod.uid ? namesake.stream : undefined;
+        followed = { stream: this.#open(pod, container, series, earlier), uid: pod.uid, name, series };
       }
       followed.stream.isRunning = container.isRunning && !this.#isPrevious;
       this.#streams.set(key, followed);
@@ -74,14 +76,16 @@ export class LogFeed {
    * @param {Pod} pod
    * @param {Container} container
    * @param {number} series
+   * @param {LogStream | undefined} earlier
    */
-  #open(pod, container, series) {
+  #open(pod, container, series, earlier) {
     const path = `${pathOf(PODS, pod.namespace)}/${encodeURIComponent(pod.name)}/log`;
-    return new LogStream(path, { container: container.name, previous: this.#isPrevious ? '1' : '' }, (line) => {
+    const onLine = (/** @type {Line} */ line) => {
       this.#entries.push({ ...line, id: this.#nextId++, pod: pod.name, container: container.name, series });
       // A hidden tab draws nothing, so lines are also dropped as they arrive.
       if (this.#entries.length >= 2 * MAX_LINES) this.#trim();
-    });
+    };
+    return new LogStream(path, { container: container.name, previous: this.#isPrevious ? '1' : '' }, onLine, earlier);
   }
 
   #trim() {
