@@ -183,6 +183,21 @@ async fn endpoints_have_only_the_viewers_rights() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pod_with_a_node_is_explained_without_listing_the_cluster() {
+    let page = Page::new(true).await;
+    page.grant_pods().await;
+    let mut placed = pod();
+    placed["spec"]["nodeName"] = json!("one");
+    page.apply(&placed).await;
+    let explained = page
+        .ok(PLAIN_TOKEN, "explain?kind=pod&name=web", Value::Null)
+        .await;
+    assert_eq!(explained["summary"], "default/web is on one.");
+    // This user may not list nodes, so an attempt would leave a note.
+    assert_eq!(explained["notes"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stale_plans_and_undos_change_nothing() {
     let page = Page::new(true).await;
     let settings = |value| with_data("ConfigMap", "data", value);

@@ -6,6 +6,7 @@ use kontiki_actions::history::{self, Comparison};
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::history::{ChangeType, History, ObjectRef};
+use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -66,7 +67,13 @@ pub async fn explain(client: &ObjectClient, query: Query) -> Result<Value> {
     let object_ref = find(client, &query.kind, &query.name, query.namespace)?;
     let explanation = Explanation::new(client, &object_ref).await?;
     let mut notes = Vec::new();
-    let report = explanation.report(client, &mut notes).await;
+    // The page shows no verdicts for a pod that has a node, and they would take a list of all pods every few seconds.
+    let pod = explanation.pod.as_ref();
+    let report = if pod.is_some_and(|pod| !text(&pod["spec"]["nodeName"]).is_empty()) {
+        Ok(None)
+    } else {
+        explanation.report(client, &mut notes).await
+    };
     // A viewer who may not list nodes still sees the pod's own problems.
     let report = report.unwrap_or_else(|error| {
         notes.push(format!("{error:#}"));
