@@ -273,6 +273,20 @@ async fn plan_of_odd_or_huge_workloads_ends_with_an_answer() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn plan_expects_the_service_account_that_it_creates() {
+    let page = Page::new(true).await;
+    let account =
+        json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "web"}});
+    let mut web = testing::deployment("web", 1);
+    (web["apiVersion"], web["kind"]) = (json!("apps/v1"), json!("Deployment"));
+    web["spec"]["template"]["spec"]["serviceAccountName"] = json!("web");
+    let request = json!({"text": format!("{account}\n---\n{web}")});
+    let plan = page.ok(ADMIN_TOKEN, "plan", request).await;
+    assert_eq!(plan["changes"][1]["action"], "create");
+    assert_eq!(plan["quota"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn malformed_requests_are_refused() {
     let page = Page::new(true).await;
     for (endpoint, expected) in [

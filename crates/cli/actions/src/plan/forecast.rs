@@ -130,11 +130,17 @@ impl Forecast {
         changes: &[&Change],
         quotas: &mut Quotas,
     ) -> Result<Vec<Batch>> {
-        let mut batches = Vec::new();
+        let mut batches: Vec<Batch> = Vec::new();
         for change in changes {
             match charge_quotas(quotas, &change.resource, &change.new, change.old.as_ref()) {
                 Ok(()) => batches.extend(Batch::from_change(objects, change).await?),
                 Err(reason) => self.rejected.push(format!("{}: {reason}", change.title)),
+            }
+        }
+        for batch in &mut batches {
+            // The dry run of the pod has failed because its ServiceAccount does not exist yet.
+            if changes.iter().any(|it| creates_account_of(it, &batch.pod)) {
+                batch.rejected = None;
             }
         }
         Ok(batches)
@@ -248,6 +254,15 @@ impl Forecast {
             }
         }
     }
+}
+
+/// Whether a change creates the ServiceAccount that a pod names.
+fn creates_account_of(change: &Change, pod: &Value) -> bool {
+    let metadata = &change.new["metadata"];
+    change.old.is_none()
+        && change.new["kind"] == "ServiceAccount"
+        && metadata["name"] == pod["spec"]["serviceAccountName"]
+        && metadata["namespace"] == pod["metadata"]["namespace"]
 }
 
 /// The quotas of the cluster; empty if the user may not list them.
