@@ -183,6 +183,21 @@ async fn endpoints_have_only_the_viewers_rights() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn pod_with_a_node_is_explained_without_listing_the_cluster() {
+    let page = Page::new(true).await;
+    page.grant_pods().await;
+    let mut placed = pod();
+    placed["spec"]["nodeName"] = json!("one");
+    page.apply(&placed).await;
+    let explained = page
+        .ok(PLAIN_TOKEN, "explain?kind=pod&name=web", Value::Null)
+        .await;
+    assert_eq!(explained["summary"], "default/web is on one.");
+    // This user may not list nodes, so an attempt would leave a note.
+    assert_eq!(explained["notes"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn stale_plans_and_undos_change_nothing() {
     let page = Page::new(true).await;
     let settings = |value| with_data("ConfigMap", "data", value);
@@ -255,6 +270,20 @@ async fn plan_of_odd_or_huge_workloads_ends_with_an_answer() {
     let answer = plan(huge).await;
     assert_eq!(answer["changes"][0]["action"], "create");
     assert!(answer["notes"].to_string().contains("too many new pods"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plan_expects_the_service_account_that_it_creates() {
+    let page = Page::new(true).await;
+    let account =
+        json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "web"}});
+    let mut web = testing::deployment("web", 1);
+    (web["apiVersion"], web["kind"]) = (json!("apps/v1"), json!("Deployment"));
+    web["spec"]["template"]["spec"]["serviceAccountName"] = json!("web");
+    let request = json!({"text": format!("{account}\n---\n{web}")});
+    let plan = page.ok(ADMIN_TOKEN, "plan", request).await;
+    assert_eq!(plan["changes"][1]["action"], "create");
+    assert_eq!(plan["quota"], json!([]));
 }
 
 #[tokio::test(flavor = "multi_thread")]
