@@ -126,9 +126,10 @@ impl Worker {
         let (pod_ip, pod_ipv6) = if pod.on_host_network() {
             (Some(host_ip), host_ipv6)
         } else {
-            // An agent that has just started does not know the network's prefixes yet, so keep the address of the last status.
+            // An agent that has just started can ask neither the network nor CNI plugins yet, so keep the last status's addresses.
+            let pod_ip = last.pod_ip.as_ref().and_then(|ip| ip.parse().ok());
             let mut last_ips = last.pod_ips.iter().flatten();
-            (None, last_ips.find_map(|it| it.ip.parse().ok()))
+            (pod_ip, last_ips.find_map(|it| it.ip.parse().ok()))
         };
         let addresses = PodAddresses {
             pod_ip,
@@ -384,6 +385,10 @@ impl Worker {
     }
 
     fn run_probes(&mut self) {
+        // Without the pod's address, probes would go to the node itself.
+        if self.addresses.pod_ip.is_none() {
+            return;
+        }
         let mut missing = Vec::new();
         for running in self.containers.running() {
             let Some(spec) = self.pod.container(running.container()) else {

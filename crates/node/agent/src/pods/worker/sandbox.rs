@@ -162,6 +162,10 @@ impl Worker {
     }
 
     fn set_pod_ip(&mut self, address: Ipv4Addr) {
+        if self.addresses.pod_ip != Some(address) {
+            // They may have started with the address of an outdated status.
+            self.probes.clear();
+        }
         self.addresses.pod_ip = Some(address);
         self.addresses.pod_ipv6 = self.deps.network.pod_network.ipv6_address(address);
     }

@@ -225,3 +225,20 @@ async fn pod_waits_quietly_for_the_network_of_a_starting_agent() {
     rig.advance(40 * SECOND).await;
     assert!(rig.messages("FailedCreatePodSandBox")[0].contains("not configured"));
 }
+
+/// The sandbox of a pod that CNI plugins have connected has no label with its address.
+#[tokio::test(start_paused = true)]
+async fn probes_need_the_pods_address_and_take_it_from_its_status() {
+    let probe = json!({"readinessProbe": {"exec": {"command": ["true"]}}});
+    let mut rig = Rig::new(one_container(probe)).await;
+    rig.advance(SECOND).await;
+    rig.stop_agent(true);
+    for expected in ["10.244.1.2", ""] {
+        let pod: Arc<Pod> = Arc::new(serde_json::from_value(rig.pod.clone()).unwrap());
+        let mut worker = Worker::new(Arc::clone(&rig.agent.workers), Arc::default(), pod);
+        worker.run_probes();
+        assert_eq!(worker.addresses.pod_ip_text(), expected);
+        assert_eq!(worker.probes.is_empty(), expected.is_empty());
+        rig.pod["status"]["podIP"] = Value::Null;
+    }
+}
