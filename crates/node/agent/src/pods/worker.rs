@@ -57,7 +57,7 @@ use crate::images::ImageManager;
 use crate::network::NetworkManager;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, is_static, log_name};
-use crate::pods::admission::{PodAdmitter, Rejection};
+use crate::pods::admission::{PodAdmitter, Rejection, is_new};
 use crate::probes::{ProbeKind, ProbeTarget};
 use crate::session::outbox::Outbox;
 use crate::task::AbortOnDrop;
@@ -233,6 +233,10 @@ impl Worker {
         self.check_deadline();
         self.retry_resize();
         if let Some(wait) = self.provision().await {
+            // A new pod is not reported, because it can only be rejected while it has no start time.
+            if !is_new(&self.pod) {
+                self.report_state().await?;
+            }
             return Ok(Some(wait));
         }
         self.refresh_volumes().await;

@@ -242,3 +242,19 @@ async fn probes_need_the_pods_address_and_take_it_from_its_status() {
         rig.pod["status"]["podIP"] = Value::Null;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn pod_that_waits_for_its_devices_again_is_not_ready() {
+    let limits = json!({"resources": {"limits": {"example.com/gpu": "1"}}});
+    let (mut rig, dir) = with_files(one_container(limits)).await;
+    assert_eq!(rig.condition("Ready"), "True");
+    rig.stop_agent(true);
+    lose_all_containers(&rig);
+    let resources = r#"{"version":1,"items":["example.com/gpu"]}"#;
+    std::fs::write(dir.join("device-plugins.json"), resources).unwrap();
+    let node = testing::node_info(Arc::clone(&rig.agent.node.clock), Some(dir.clone()));
+    rig.agent = testing::components(node, &rig.fake, Hollow::default());
+    rig.start_agent().await;
+    assert!(!rig.messages("FailedAllocateDevices").is_empty());
+    assert_eq!(rig.condition("Ready"), "False");
+}
