@@ -10,11 +10,12 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
 use kontiki_network::{DualStackCidr, Error, NodeNetwork, PodNetwork, Result};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cache::{NetworkDelta, ObjectCache};
 use crate::network::announcements::Announcements;
@@ -28,6 +29,8 @@ const RETRY: Duration = Duration::from_secs(5);
 const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 /// Interval at which the network is asked whether the machine's links or firewalls have changed.
 const POLL_PERIOD: Duration = Duration::from_secs(5);
+/// Interval at which Services and NetworkPolicies are applied while a configuration is still running.
+const INTERIM_PERIOD: Duration = Duration::from_secs(1);
 
 /// Connects the pod network to the assigned objects and to the settings of the cluster.
 pub struct NetworkManager {
@@ -124,6 +127,8 @@ struct NetworkSyncer {
     ipv6_slices: Slices<Ipv6Addr>,
     /// Whether the last update succeeded.
     is_synced: bool,
+    /// Whether nodes have changed since the start of the last configuration.
+    have_nodes_changed: bool,
     /// When the first complete assignment arrived.
     assigned: Option<Instant>,
     checked: Instant,
@@ -132,23 +137,28 @@ struct NetworkSyncer {
 
 /// Applies changes whenever `changed` is notified, until the agent stops.
 pub async fn follow(network: Arc<NetworkManager>, changed: Arc<Notify>) {
-    let mut syncer = NetworkSyncer {
-        network,
-        changed,
-        configured: None,
-        slices: Slices::default(),
-        ipv6_slices: Slices::default(),
-        is_synced: true,
-        assigned: None,
-        checked: Instant::now(),
-        polled: Instant::now(),
-    };
+    let mut syncer = NetworkSyncer::new(network, changed);
     loop {
         syncer.sync().await;
     }
 }
 
 impl NetworkSyncer {
+    fn new(network: Arc<NetworkManager>, changed: Arc<Notify>) -> Self {
+        Self {
+            network,
+            changed,
+            configured: None,
+            slices: Slices::default(),
+            ipv6_slices: Slices::default(),
+            is_synced: true,
+            have_nodes_changed: false,
+            assigned: None,
+            checked: Instant::now(),
+            polled: Instant::now(),
+        }
+    }
+
     async fn sync(&mut self) {
         // A new node's addresses arrive right after its first assignment, so their absence is only reported if it lasts.
         if self
@@ -196,39 +206,67 @@ impl NetworkSyncer {
         if self.checked.elapsed() < RESYNC_PERIOD && !self.network.pod_network.is_outdated().await {
             return;
         }
-        self.checked = Instant::now();
+        let pod_network = Arc::clone(&self.network.pod_network);
         if let Some(same) = self.configured.clone()
-            && let Err(error) = self.network.pod_network.configure(same).await
+            && let Err(error) = self.serve_during(pod_network.configure(same)).await
         {
             tracing::warn!(%error, "failed to restore the node's network");
         }
+        // Counted from the end, so that slow checks do not follow each other without a pause.
+        self.checked = Instant::now();
     }
 
     /// Applies pending changes, and retries what failed before. A failure of one part does not stop the others.
     async fn apply(&mut self) -> Result<()> {
         let delta = self.network.cache.take_network_delta();
-        if delta.complete && self.assigned.is_none() {
-            self.assigned = Some(Instant::now());
-        }
-        let is_due = delta.nodes || !self.is_synced;
         // The first configuration replaces the rules of the previous agent, so Services and policies must be known by then.
-        let is_first = self.configured.is_none();
-        let mut configured = if is_due && !is_first {
+        let served = self.serve(delta).await;
+        let is_due = std::mem::take(&mut self.have_nodes_changed) || !self.is_synced;
+        let configured = if is_due {
             self.configure().await
         } else {
             Ok(())
         };
+        served.and(configured)
+    }
+
+    /// Applies the NetworkPolicies and Services of a delta, and notes the rest for `apply`.
+    async fn serve(&mut self, delta: NetworkDelta) -> Result<()> {
+        if delta.complete && self.assigned.is_none() {
+            self.assigned = Some(Instant::now());
+        }
+        self.have_nodes_changed |= delta.nodes;
         // The network remembers policies that it cannot apply yet, and applies them with the next ones.
         let isolated = if delta.isolation {
             self.network.apply_policies().await
         } else {
             Ok(())
         };
-        let served = self.apply_services(delta).await;
-        if is_due && is_first {
-            configured = self.configure().await;
-        }
-        served.and(isolated).and(configured)
+        self.apply_services(delta).await.and(isolated)
+    }
+
+    /// Keeps Services and policies current during a configuration, which can wait minutes for the machine's firewall.
+    async fn serve_during(&mut self, configuration: BoxFuture<'_, Result<()>>) -> Result<()> {
+        let done = Notify::new();
+        let configuring = async {
+            let outcome = configuration.await;
+            done.notify_one();
+            outcome
+        };
+        let serving = async {
+            let mut outcome: Result<()> = Ok(());
+            while timeout(INTERIM_PERIOD, done.notified()).await.is_err() {
+                let delta = self.network.cache.take_network_delta();
+                if delta != NetworkDelta::default() {
+                    let served = self.serve(delta).await;
+                    outcome = outcome.and(served);
+                }
+            }
+            outcome
+        };
+        // Both take the network's locks, so neither may be paused for the other.
+        let (configured, served) = tokio::join!(configuring, serving);
+        configured.and(served)
     }
 
     async fn configure(&mut self) -> Result<()> {
@@ -238,7 +276,9 @@ impl NetworkSyncer {
         if self.is_synced && self.configured.as_ref() == Some(&desired) {
             return Ok(());
         }
-        let outcome = self.network.pod_network.configure(desired.clone()).await;
+        let pod_network = Arc::clone(&self.network.pod_network);
+        let configuration = pod_network.configure(desired.clone());
+        let outcome = self.serve_during(configuration).await;
         // A node whose pods are connected remains ready even if a later change fails.
         if outcome.is_ok() || self.configured.is_none() {
             self.network.set_error(outcome.as_ref().err());
@@ -262,5 +302,38 @@ impl NetworkSyncer {
         }
         let network = &self.network.pod_network;
         network.apply_services(complete, changes, ipv6).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::resources::{NODES, SERVICES};
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::{agent_in, change};
+
+    fn assign_node(cache: &ObjectCache, complete: bool) {
+        let node = json!({"metadata": {"name": "n1"}, "spec": {"podCIDR": "10.244.1.0/24"}});
+        let resource = NODES.to_string();
+        cache.apply(complete, vec![change(&resource, "", "n1", "1", &node)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn services_do_not_wait_for_a_slow_configuration() {
+        let agent = agent_in(None);
+        let cache = Arc::clone(&agent.network.cache);
+        let mut syncer = NetworkSyncer::new(Arc::clone(&agent.network), Arc::default());
+        let slow = async move {
+            let service = json!({"spec": {"clusterIP": "10.96.0.7"}});
+            let resource = SERVICES.to_string();
+            cache.apply(false, vec![change(&resource, "d", "web", "2", &service)]);
+            assign_node(&cache, false);
+            sleep(RESYNC_PERIOD).await;
+            assert_eq!(cache.take_network_delta(), NetworkDelta::default());
+            Ok::<(), Error>(())
+        };
+        syncer.serve_during(Box::pin(slow)).await.unwrap();
+        assert!(syncer.have_nodes_changed, "nodes are left for later");
     }
 }
