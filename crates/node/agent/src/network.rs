@@ -222,7 +222,7 @@ impl NetworkSyncer {
         // The first configuration replaces the rules of the previous agent, so Services and policies must be known by then.
         let served = self.serve(delta).await;
         let is_due = std::mem::take(&mut self.have_nodes_changed) || !self.is_synced;
-        let configured = if is_due {
+        let configured = if is_due && self.assigned.is_some() {
             self.configure().await
         } else {
             Ok(())
@@ -335,5 +335,22 @@ mod tests {
         };
         syncer.serve_during(Box::pin(slow)).await.unwrap();
         assert!(syncer.have_nodes_changed, "nodes are left for later");
+    }
+
+    #[tokio::test]
+    async fn first_configuration_waits_for_a_complete_assignment() {
+        let agent = agent_in(None);
+        agent.network.set_settings(ClusterSettings {
+            cluster_cidr: "10.244.0.0/16".parse().ok(),
+            service_cidr: "10.96.0.0/16".parse().ok(),
+            dns: Some(Ipv4Addr::new(10, 96, 0, 10)),
+            domain: "cluster.local".into(),
+        });
+        let mut syncer = NetworkSyncer::new(Arc::clone(&agent.network), Arc::default());
+        for complete in [false, true] {
+            assign_node(&agent.network.cache, complete);
+            syncer.apply().await.unwrap();
+            assert_eq!(syncer.configured.is_some(), complete);
+        }
     }
 }
