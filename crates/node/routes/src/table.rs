@@ -112,7 +112,9 @@ impl Table {
                 is_default: rule.is_default,
                 path: Reverse(condition.map_or((false, 0), |it| match &it.path {
                     PathMatch::Exact(path) => (true, path.len()),
-                    other => (false, other.text().trim_end_matches('/').len()),
+                    // The root ranks like the empty `Prefix`, which matches the same paths.
+                    other if other.text() == "/" => (false, 0),
+                    other => (false, other.text().len()),
                 })),
                 method: Reverse(condition.is_some_and(|it| it.method.is_some())),
                 n_headers: Reverse(condition.map_or(0, |it| it.headers.len())),

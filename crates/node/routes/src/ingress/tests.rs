@@ -241,6 +241,17 @@ fn longest_regular_expression_wins_and_an_invalid_one_keeps_its_requests() {
 }
 
 #[test]
+fn a_trailing_slash_makes_a_path_longer() {
+    let restricted = "use-regex=true whitelist-source-range=10.0.0.0/8";
+    let all = [
+        ingress("nginx", "/files", ""),
+        ingress("nginx", "/files/", restricted),
+    ];
+    assert_eq!(policies(&all, "/files"), "/files");
+    assert_eq!(policies(&all, "/files/x"), "/files/");
+}
+
+#[test]
 fn client_certificates_close_the_host() {
     let all = [
         ingress("nginx", "/a", "auth-tls-secret=d/ca"),
