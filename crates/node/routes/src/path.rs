@@ -29,7 +29,7 @@ impl Pattern {
             PathMatch::Exact(text) => Self::Exact(normalize(text)),
             PathMatch::Prefix(text) => Self::Prefix(normalize(text)),
             PathMatch::StartsWith(text) => Self::StartsWith(normalize(text)),
-            // The control plane has compiled the expression, but another version might disagree.
+            // The Ingress of an invalid expression is closed, unless the control plane's version has accepted it.
             PathMatch::Regex(text) => compile(text).map_or_else(
                 |_| Self::StartsWith(normalize(literal_prefix(text))),
                 Self::Regex,

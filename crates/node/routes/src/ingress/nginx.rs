@@ -136,7 +136,8 @@ fn path_match(path: &HTTPIngressPath, use_regex: bool, rewrite_target: Option<&s
     }
 }
 
-/// Closes the Ingress if a regular expression cannot be used. Its rule then keeps all requests that it may have meant.
+/// Closes the Ingress if a regular expression cannot be used. Its rule then keeps all requests that it may have meant: an
+/// invalid expression stays in place, so that it keeps its rank, and the proxies match its literal prefix.
 fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
     let paths = rules
         .iter_mut()
@@ -149,10 +150,10 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
         if idx == MAX_REGEXES {
             let cause = format!("it has more than {MAX_REGEXES} regular expressions; split it");
             problems.push(Problem::closed(cause));
-        } else if idx < MAX_REGEXES {
-            let Err(error) = path::compile(path.text()) else {
-                continue;
-            };
+        }
+        if idx >= MAX_REGEXES {
+            *path = PathMatch::StartsWith(path::literal_prefix(path.text()).to_owned());
+        } else if let Err(error) = path::compile(path.text()) {
             // The last line names the cause; the others draw the expression.
             let error = error.to_string();
             let cause = error
@@ -165,7 +166,6 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
                 quote(path.text())
             )));
         }
-        *path = PathMatch::StartsWith(path::literal_prefix(path.text()).to_owned());
     }
 }
 

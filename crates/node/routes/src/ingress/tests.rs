@@ -252,6 +252,16 @@ fn a_trailing_slash_makes_a_path_longer() {
 }
 
 #[test]
+fn an_invalid_regular_expression_keeps_its_rank() {
+    let restricted = "use-regex=true whitelist-source-range=10.0.0.0/8";
+    let all = [
+        ingress("nginx", "/", ""),
+        ingress("nginx", "/(?!public)", restricted),
+    ];
+    assert_eq!(policies(&all, "/admin"), "/(?!public)");
+}
+
+#[test]
 fn client_certificates_close_the_host() {
     let all = [
         ingress("nginx", "/a", "auth-tls-secret=d/ca"),
