@@ -63,7 +63,7 @@ pub struct MatchedRule {
     /// The policies of other rules, whose restrictions the request must satisfy too, because a pod might take its path for
     /// one of theirs.
     pub guards: Vec<Arc<Policy>>,
-    /// The decoded groups of the rule's regular expression, from `$0` on, if the policy rewrites this rule's paths.
+    /// The decoded groups of the rule's regular expression, from `$0` on, if the policy rewrites or redirects this rule's paths.
     pub captures: Option<Vec<Vec<u8>>>,
     /// Whether the rule is for ACME's HTTP-01 challenges, which need neither credentials nor HTTPS.
     pub is_acme_challenge: bool,
@@ -271,8 +271,9 @@ impl Candidate {
     }
 
     fn captures(&self, path: &[u8]) -> Option<Vec<Vec<u8>>> {
-        let target = self.policy.as_ref()?.rewrite_target.as_deref()?;
-        if self.path()?.text() == target {
+        let (policy, text) = (self.policy.as_ref()?, self.path()?.text());
+        let target = policy.rewrite_target.as_deref();
+        if policy.redirect.is_none() && target.is_none_or(|target| target == text) {
             return None;
         }
         self.pattern.as_ref()?.captures(path)

@@ -190,6 +190,10 @@ async fn redirects_have_the_codes_of_ingress_nginx() {
         ("/app", "app-root=/app from-to-www-redirect=true"),
         ("/old", "permanent-redirect=https://b.io$request_uri"),
         ("/soon", "temporal-redirect=https://b.io/"),
+        (
+            "/m/(.*)",
+            "use-regex=true permanent-redirect=https://b.io/$1",
+        ),
         ("/forced", "force-ssl-redirect=true"),
         ("/plain", "ssl-redirect=false"),
         (
@@ -204,6 +208,7 @@ async fn redirects_have_the_codes_of_ingress_nginx() {
     assert_eq!(location("www.a.io", "/x?y").await, "308 http://a.io/x?y");
     assert_eq!(location("a.io", "/old?y").await, "301 https://b.io/old?y");
     assert_eq!(location("a.io", "/soon").await, "302 https://b.io/");
+    assert_eq!(location("a.io", "/m/x/y").await, "301 https://b.io/x/y");
     assert_eq!(
         location("a.io:80", "/forced").await,
         "308 https://a.io/forced"
