@@ -160,6 +160,8 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
     let has_url = annotations.has(AUTH_URL);
     let auth = annotations.restriction(AUTH_URL, SERVICE_URL);
     let method = annotations.essential("auth-method", METHOD);
+    annotations.accept("auth-signin", str::is_empty);
+    let has_signin = annotations.has("auth-signin");
     let signin = annotations.setting("auth-signin", URL);
     let parameter = annotations.setting("auth-signin-redirect-param", TOKEN);
     let response_headers = annotations.essential("auth-response-headers", TOKENS);
@@ -167,7 +169,7 @@ fn external_auth(ingress: &Ingress, annotations: &mut Annotations<'_>) -> Option
     let always_set_cookie = annotations.setting("auth-always-set-cookie", BOOL);
     // Such an Ingress has relied on the `global-auth-url` of ingress-nginx.
     for (name, is_set) in [
-        ("auth-signin", signin.is_some()),
+        ("auth-signin", has_signin),
         ("auth-response-headers", response_headers.is_some()),
     ] {
         if is_set && !has_url {

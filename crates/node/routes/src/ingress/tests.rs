@@ -119,6 +119,7 @@ fn restrictions_that_cannot_be_enforced_close_the_ingress() {
         "auth-url=http://$http_x_target/",
         "auth-url=http://localhost/",
         "auth-signin=https://login.io/",
+        "auth-signin=https://login.io/?rd=$unknown",
         "backend-protocol=FCGI",
         "rewrite-target=/$unknown",
         "traefik.ingress.kubernetes.io/router.middlewares=login@file",
