@@ -119,6 +119,7 @@ fn restrictions_that_cannot_be_enforced_close_the_ingress() {
         "auth-url=http://$http_x_target/",
         "auth-url=http://localhost/",
         "auth-signin=https://login.io/",
+        "auth-signin=https://login.io/?rd=$unknown",
         "backend-protocol=FCGI",
         "rewrite-target=/$unknown",
         "traefik.ingress.kubernetes.io/router.middlewares=login@file",
@@ -238,6 +239,27 @@ fn longest_regular_expression_wins_and_an_invalid_one_keeps_its_requests() {
     ] {
         assert_eq!(policies(&all, path), expected, "{path}");
     }
+}
+
+#[test]
+fn a_trailing_slash_makes_a_path_longer() {
+    let restricted = "use-regex=true whitelist-source-range=10.0.0.0/8";
+    let all = [
+        ingress("nginx", "/files", ""),
+        ingress("nginx", "/files/", restricted),
+    ];
+    assert_eq!(policies(&all, "/files"), "/files");
+    assert_eq!(policies(&all, "/files/x"), "/files/");
+}
+
+#[test]
+fn an_invalid_regular_expression_keeps_its_rank() {
+    let restricted = "use-regex=true whitelist-source-range=10.0.0.0/8";
+    let all = [
+        ingress("nginx", "/", ""),
+        ingress("nginx", "/(?!public)", restricted),
+    ];
+    assert_eq!(policies(&all, "/admin"), "/(?!public)");
 }
 
 #[test]
