@@ -1,5 +1,6 @@
 //! Describes the differences of two objects field by field: `spec.containers[web].image: v1 → v2`.
 
+use std::collections::HashMap;
 use std::fmt;
 
 use serde_json::{Map, Value, json};
@@ -69,8 +70,10 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, found: &mut Vec
     if let (Some(Value::Object(old)), Some(Value::Object(new))) = (old, new) {
         return by_name(path, old, new, found);
     }
-    if let (Some(old), Some(new)) = (old.and_then(items_by_name), new.and_then(items_by_name)) {
-        return by_name(path, &old, &new, found);
+    if let (Some(before), Some(after)) = (old.and_then(items_by_name), new.and_then(items_by_name))
+    {
+        found.extend(reordering(path, names(old), names(new)));
+        return by_name(path, &before, &after, found);
     }
     // Objects that were added or removed as a whole are described field by field.
     match (old, new) {
@@ -105,7 +108,27 @@ fn by_name(
     }
 }
 
-/// The items of a list by their names, if they have any. The order of such lists is irrelevant.
+/// The names of a list's items, in their order.
+fn names(list: Option<&Value>) -> Vec<&str> {
+    let items = list.and_then(Value::as_array).into_iter().flatten();
+    items.filter_map(|item| item["name"].as_str()).collect()
+}
+
+/// Both lists of names, if those that they share have changed places. The order matters in `initContainers` and `env`.
+fn reordering(path: &str, old: Vec<&str>, new: Vec<&str>) -> Option<Difference> {
+    let positions: HashMap<&str, usize> = new.iter().copied().zip(0..).collect();
+    let is_in_order = old
+        .iter()
+        .filter_map(|name| positions.get(name))
+        .is_sorted();
+    (!is_in_order).then(|| Difference {
+        path: path.to_owned(),
+        old: Some(json!(old)),
+        new: Some(json!(new)),
+    })
+}
+
+/// The items of a list by their names, if they have any.
 fn items_by_name(list: &Value) -> Option<Map<String, Value>> {
     let items = list.as_array()?;
     let mut by_name = Map::new();
@@ -158,5 +181,15 @@ mod tests {
         let found = between(&json!({}), &new);
         assert_eq!(found.len(), 2);
         assert!(found.iter().all(|it| it.path.len() < 2 * MAX_PATH_BYTES));
+    }
+
+    #[test]
+    fn reordered_items_are_a_difference() {
+        let old = json!({"env": [{"name": "a"}, {"name": "b"}]});
+        let found = between(&old, &json!({"env": [{"name": "b"}, {"name": "a"}]}));
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0].to_string(), r#"~ env: ["a","b"] → ["b","a"]"#);
+        let longer = json!({"env": [{"name": "a"}, {"name": "c"}, {"name": "b"}]});
+        assert_eq!(between(&old, &longer).len(), 1, "only the added item");
     }
 }
