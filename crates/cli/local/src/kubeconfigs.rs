@@ -103,7 +103,7 @@ fn withdraw_from(caller: &Caller, layout: &Layout, context: Option<&str>) -> Res
 }
 
 fn remove(home: &Path, own: &Path, context: &str) -> Result<()> {
-    shared::remove_as(&shared_file(home), own, context)?;
+    shared::remove_as(&home.join(".kube/config"), own, context)?;
     remove_empty_dir(home);
     Ok(())
 }

@@ -84,7 +84,7 @@ pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
 }
 
 /// Removes the entries of the kubeconfig `own` that `file` has under the name `context`, and deletes the file if nothing else
-/// is left.
+/// is left. A symbolic link and its target are both kept.
 pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
     if !file.exists() || !own.exists() {
         return Ok(());
@@ -101,13 +101,14 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
             n_left += entries.len();
         }
     }
-    if n_left == 0 {
+    if n_left == 0 && !file.is_symlink() {
         return Ok(std::fs::remove_file(file)?);
     }
     if all[CURRENT] == context {
         all[CURRENT] = "".into();
     }
-    write(file, &all)
+    // The file is replaced by a rename, so a symbolic link has to be resolved first.
+    write(&file.canonicalize()?, &all)
 }
 
 fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {
@@ -206,5 +207,16 @@ mod tests {
         assert!(!add(&file, &own(dir.path(), 1)).unwrap());
         remove(&file, &own(dir.path(), 1)).unwrap();
         assert_eq!(files::read(&file).unwrap(), foreign);
+    }
+
+    #[test]
+    fn target_of_a_link_is_emptied_and_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        assert!(add(&target, &own(dir.path(), 1)).unwrap());
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        remove(&link, &own(dir.path(), 1)).unwrap();
+        assert!(link.is_symlink());
+        assert!(crate::json::items(&read(&link).unwrap()["users"]).is_empty());
     }
 }
