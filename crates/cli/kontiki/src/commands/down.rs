@@ -77,10 +77,26 @@ fn remove(layout: &Layout) -> Result<()> {
         layout.data(""),
         layout.logs(),
     ];
-    let all = first.iter().map(PathBuf::as_path).chain([layout.dir()]);
-    for folder in all.filter(|folder| folder.exists()) {
-        std::fs::remove_dir_all(folder)
-            .with_context(|| format!("cannot remove {}", folder.display()))?;
+    let mut all = Vec::from(first);
+    // A trailing slash would hide that the path is a link.
+    let dir: PathBuf = layout.dir().components().collect();
+    // Removing a link does not touch its target, which is the user's and may hold other files.
+    if dir.is_symlink() {
+        all.extend([
+            layout.kubeconfig(),
+            layout.settings(),
+            layout.admin_token(),
+            layout.pki(),
+        ]);
+    }
+    all.push(dir);
+    for path in all.iter().filter(|path| path.exists()) {
+        let removed = if path.is_dir() {
+            std::fs::remove_dir_all(path)
+        } else {
+            std::fs::remove_file(path)
+        };
+        removed.with_context(|| format!("cannot remove {}", path.display()))?;
     }
     Ok(())
 }
@@ -198,5 +214,25 @@ mod tests {
         std::fs::write(dir.path().join("cluster.toml"), "region = \"north\"\n").unwrap();
         assert!(run(args()).await.is_err());
         assert!(other.exists());
+    }
+
+    #[test]
+    fn purge_removes_the_keys_behind_a_link() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        std::fs::create_dir_all(target.join("pki")).unwrap();
+        for name in [
+            "pki/ca.key",
+            "admin-token",
+            "cluster.toml",
+            "kubeconfig",
+            "other",
+        ] {
+            std::fs::write(target.join(name), "").unwrap();
+        }
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        remove(&Layout::new(&link)).unwrap();
+        assert!(!link.is_symlink() && target.join("other").exists());
+        assert_eq!(std::fs::read_dir(&target).unwrap().count(), 1);
     }
 }
