@@ -4,6 +4,7 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use anyhow::{Result, bail};
+use kontiki_apimachinery::semver::Version;
 use kontiki_io::output::size;
 use kontiki_proto::cluster::{GetStatusResponse, ProcessRole, ProcessStatus};
 use kontiki_upgrade::{Binary, RESERVED_BYTES};
@@ -122,17 +123,9 @@ fn obstacle(
     }
 }
 
-/// Orders versions such as `1.2.3-rc.1 (commit)` by their numbers, and a release after its pre-releases.
-fn precedence(version: &str) -> (Vec<u64>, bool) {
-    let version = version.split([' ', '+']).next().unwrap_or_default();
-    let (numbers, pre_release) = version.split_once('-').unwrap_or((version, ""));
-    (
-        numbers
-            .split('.')
-            .map(|it| it.parse().unwrap_or(0))
-            .collect(),
-        pre_release.is_empty(),
-    )
+/// Orders versions such as `1.2.3-rc.1 (commit)` as semantic versions. One that is invalid comes before all others.
+fn precedence(version: &str) -> Option<Version> {
+    Version::parse_lenient(version.split([' ', '+']).next()?).ok()
 }
 
 /// Why no replica may be restarted now.
@@ -311,5 +304,11 @@ mod tests {
         );
         assert_eq!(health_problem(&health(false)), None);
         assert!(health_problem(&GetStatusResponse::default()).is_some());
+    }
+
+    #[test]
+    fn pre_releases_are_ordered_by_their_numbers() {
+        let versions = ["1.0.0-rc.1 (b)", "1.0.0-rc.2 (a)", "1.0.0-rc.10", "1.0.0"];
+        assert!(versions.map(precedence).is_sorted_by(|a, b| a < b));
     }
 }
