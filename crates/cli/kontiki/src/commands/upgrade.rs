@@ -11,7 +11,7 @@ mod survey;
 mod transfer;
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -193,7 +193,12 @@ async fn roll_out(
     transfer::copy_to_all(cluster, steps).await?;
     if !args.no_snapshot {
         println!("Saving a snapshot, which holds the cluster's keys");
-        let saved = super::snapshot::save(&args.kubeconfig, &args.snapshot, None).await;
+        let target = snapshot_target(&args.snapshot);
+        if target != args.snapshot.as_path() {
+            let file = args.snapshot.display();
+            println!("{file} exists and is kept; the new snapshot is saved beside it");
+        }
+        let saved = super::snapshot::save(&args.kubeconfig, target, None).await;
         saved.context(
             "failed to save a snapshot, so nothing was restarted; see --snapshot and --no-snapshot",
         )?;
@@ -206,6 +211,15 @@ async fn roll_out(
         rolls_back: !args.no_rollback,
     };
     rollout.run(steps, progress).await
+}
+
+/// The directory of `path` if that is a file with content, which may be the only snapshot from before an interrupted upgrade.
+fn snapshot_target(path: &Path) -> &Path {
+    if !path.metadata().is_ok_and(|it| it.is_file() && it.len() > 0) {
+        return path;
+    }
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty());
+    dir.unwrap_or(Path::new("."))
 }
 
 fn print_plan(found: &[Found], verdicts: &[Verdict]) {
@@ -258,4 +272,19 @@ async fn finish(cluster: &Cluster, found: &[Found], install: bool) {
 
 fn processes(n: usize) -> String {
     format!("{n} process{}", if n == 1 { "" } else { "es" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn earlier_snapshot_is_not_overwritten() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = dir.path().join("before");
+        assert_eq!(snapshot_target(&file), file.as_path());
+        std::fs::write(&file, "snapshot").unwrap();
+        assert_eq!(snapshot_target(&file), dir.path());
+        assert_eq!(snapshot_target(dir.path()), dir.path());
+    }
 }
