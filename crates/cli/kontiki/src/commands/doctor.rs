@@ -52,10 +52,10 @@ pub async fn run(args: Args) -> Result<()> {
         machine::node_requirements(&mut report, &args.config_dir).await;
     }
     if is_newcomer || has_agent || local.is_some() {
-        machine::resources(&mut report, local.as_ref());
+        machine::resources(&mut report, local.as_ref(), &args.config_dir);
     }
     if is_newcomer {
-        machine::default_port(&mut report);
+        machine::default_port(&mut report, &args.config_dir);
     }
 
     report.begin("cluster");

@@ -115,9 +115,21 @@ fn docker_remedy(error: &anyhow::Error) -> &'static str {
     }
 }
 
-/// Checks the memory, and the disk that holds a local cluster or would hold it.
-pub fn resources(report: &mut Report, local: Option<&Layout>) {
-    let dir = local.map_or_else(files::default_data_dir, |it| it.dir().to_owned());
+/// The directory of the local cluster, else that of the installed node, else the one that `kontiki up` would use.
+fn data_dir(local: Option<&Layout>, config_dir: &Path) -> PathBuf {
+    if let Some(layout) = local {
+        return layout.dir().to_owned();
+    }
+    match kontiki_config::load::<AgentConfig>(&config_dir.join("agent.toml")) {
+        // Services start in the root directory.
+        Ok(agent) => Path::new("/").join(agent.data_dir),
+        Err(_) => files::default_data_dir(),
+    }
+}
+
+/// Checks the memory, and the disk that holds this machine's data or would hold it.
+pub fn resources(report: &mut Report, local: Option<&Layout>, config_dir: &Path) {
+    let dir = data_dir(local, config_dir);
     let dir = dir.ancestors().find(|it| it.exists()).unwrap_or(&dir);
     match nix::sys::statvfs::statvfs(dir) {
         Ok(disk) => {
@@ -155,7 +167,12 @@ fn available_memory() -> Result<u64> {
     Ok(value.trim_end_matches("kB").trim().parse::<u64>()? << 10)
 }
 
-pub fn default_port(report: &mut Report) {
+pub fn default_port(report: &mut Report, config_dir: &Path) {
+    // An installed replica or gateway uses the port itself. Only root may be able to see its config.
+    let may_exist = |name: &str| config_dir.join(name).try_exists().unwrap_or(true);
+    if may_exist("server.toml") || may_exist("gateway.toml") {
+        return;
+    }
     match check_free(loopback(DEFAULT_PORT)) {
         Ok(()) => report.ok("port", format!("{DEFAULT_PORT} is free for the API")),
         Err(_) => report.warn(
@@ -240,5 +257,16 @@ mod tests {
         assert!(configs(&mut report, dir.path()));
         assert_eq!(report.problems(), [("config", Status::Error)]);
         assert!(report.findings[0].message.contains("invalid advertise"));
+    }
+
+    #[test]
+    fn installed_roles_decide_the_disk_and_own_the_port() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("agent.toml"), "data-dir = '/srv/node'").unwrap();
+        assert_eq!(data_dir(None, dir.path()), Path::new("/srv/node"));
+        std::fs::write(dir.path().join("gateway.toml"), "").unwrap();
+        let mut report = Report::default();
+        default_port(&mut report, dir.path());
+        assert!(report.findings.is_empty());
     }
 }
