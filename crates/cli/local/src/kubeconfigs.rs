@@ -74,6 +74,17 @@ impl Delivery {
     }
 }
 
+/// The cluster's context, if the user's `~/.kube/config` has it. Under sudo, that is the caller's file.
+pub fn added_context(layout: &Layout) -> Option<String> {
+    let context = clusters::context(layout)?;
+    let is_in = |home: &Path, own: &Path| shared::contains(&shared_file(home), own, &context);
+    let is_added = match Caller::find() {
+        Some(caller) => caller.act(|| is_in(&caller.home, &copy_in(&caller.home, &context))),
+        None => is_in(&clusters::home(), &layout.kubeconfig()),
+    };
+    is_added.unwrap_or(false).then_some(context)
+}
+
 /// Undoes [`deliver`].
 pub fn withdraw(layout: &Layout) -> Result<()> {
     let context = clusters::context(layout);

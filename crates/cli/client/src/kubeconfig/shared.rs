@@ -111,6 +111,13 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
     write(&file.canonicalize()?, &all)
 }
 
+/// Whether `file` has the cluster of the kubeconfig `own` under the name `context`.
+pub fn contains(file: &Path, own: &Path, context: &str) -> Result<bool> {
+    let (own, all) = (read(own)?, read(file)?);
+    let is_same = server(&own, CONTEXT).is_some_and(|own| server(&all, context) == Some(own));
+    Ok(is_same && !entry_of(&all, "contexts", context).is_null())
+}
+
 fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {
     entry_of(config, "clusters", cluster)["cluster"]["server"].as_str()
 }
@@ -189,6 +196,7 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         assert!(add(&file, &own(dir.path(), 1)).unwrap());
         assert!(add_as(&file, &own(dir.path(), 2), "kontiki-dev").unwrap());
+        assert!(contains(&file, &own(dir.path(), 2), "kontiki-dev").unwrap());
         let current = super::super::read(&file).unwrap();
         assert_eq!(current.server, "https://127.0.0.1:2");
         assert!(current.identity.is_some());
@@ -205,6 +213,7 @@ mod tests {
         let foreign = "clusters:\n- name: kontiki\n  cluster: {server: 'https://10.0.0.1:6443'}\n";
         std::fs::write(&file, foreign).unwrap();
         assert!(!add(&file, &own(dir.path(), 1)).unwrap());
+        assert!(!contains(&file, &own(dir.path(), 1), CONTEXT).unwrap());
         remove(&file, &own(dir.path(), 1)).unwrap();
         assert_eq!(files::read(&file).unwrap(), foreign);
     }

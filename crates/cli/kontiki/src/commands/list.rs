@@ -3,6 +3,7 @@
 use anyhow::Result;
 use kontiki_io::output;
 use kontiki_local::clusters::{self, State};
+use kontiki_local::kubeconfigs;
 use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
 use kontiki_local::settings::{Settings, loopback};
@@ -45,7 +46,7 @@ pub fn run(args: &Args) -> Result<()> {
 fn describe(layout: &Layout) -> Value {
     let mut cluster = json!({
         "name": clusters::name(layout),
-        "context": clusters::context(layout),
+        "context": kubeconfigs::added_context(layout),
         "dataDir": layout.dir().to_string_lossy(),
     });
     let details = match kontiki_config::load::<Settings>(&layout.settings()) {
