@@ -87,3 +87,12 @@ test('health warns of a lost quorum, expiring certificates, and late or failed b
   assert.equal(findings({ last: last(30), lastError: { ageSeconds: 30 } })[3], 'bad: 30 s ago');
   assert.equal(findings({ last: last(90), lastError: { ageSeconds: 30 } })[3], 'bad: 1 min ago');
 });
+
+test('the interval of backups is not rounded', () => {
+  const detail = (intervalSeconds) =>
+    checks({ members: [], quorum: { voters: 1 }, certificates: [], backup: { intervalSeconds } })[3].detail;
+  assert.deepEqual(
+    [90, 5400, 3600, 60 * 3600, 7 * 86400].map(detail),
+    ['90 s', '90 min', '1 h', '60 h', '7 days'].map((text) => `Scheduled every ${text}`),
+  );
+});

@@ -38,6 +38,17 @@ export function duration(seconds) {
   return `${Math.floor(seconds / 86400)} days`;
 }
 
+/**
+ * Like `duration`, but never rounded: "90 min".
+ * @param {number} seconds
+ */
+export function exactDuration(seconds) {
+  if (seconds % 60 !== 0) return `${seconds} s`;
+  if (seconds % 3600 !== 0) return `${seconds / 60} min`;
+  if (seconds % 86400 !== 0) return `${seconds / 3600} h`;
+  return duration(seconds);
+}
+
 /** @param {number} time Milliseconds since the epoch. */
 export function dateTime(time) {
   return DATE.format(time);

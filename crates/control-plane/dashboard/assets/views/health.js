@@ -1,7 +1,7 @@
 // The health of the control plane: leader, quorum, certificates, backups and replicas.
 
 import { h } from '../lib/dom.js';
-import { bytes, count, duration, number } from '../lib/format.js';
+import { bytes, count, duration, exactDuration, number } from '../lib/format.js';
 import { icon } from '../ui/icons.js';
 import { badge, card } from '../ui/parts.js';
 import { table } from '../ui/table.js';
@@ -59,7 +59,7 @@ const backup = ({ backup }) => {
   const value = last ? `${duration(last.ageSeconds)} ago` : 'None yet';
   // An attempt that succeeds clears the error.
   if (lastError) return { value, detail: `The last attempt failed: ${lastError.message}`, tone: 'bad' };
-  const schedule = `every ${duration(intervalSeconds)}`;
+  const schedule = `every ${exactDuration(intervalSeconds)}`;
   if (!last) return { value, detail: `Scheduled ${schedule}`, tone: 'idle' };
   return {
     value,
