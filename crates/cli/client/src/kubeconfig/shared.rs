@@ -84,7 +84,7 @@ pub fn add_as(file: &Path, own: &Path, context: &str) -> Result<bool> {
 }
 
 /// Removes the entries of the kubeconfig `own` that `file` has under the name `context`, and deletes the file if nothing else
-/// is left.
+/// is left. A symbolic link and its target are both kept.
 pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
     if !file.exists() || !own.exists() {
         return Ok(());
@@ -101,13 +101,21 @@ pub fn remove_as(file: &Path, own: &Path, context: &str) -> Result<()> {
             n_left += entries.len();
         }
     }
-    if n_left == 0 {
+    if n_left == 0 && !file.is_symlink() {
         return Ok(std::fs::remove_file(file)?);
     }
     if all[CURRENT] == context {
         all[CURRENT] = "".into();
     }
-    write(file, &all)
+    // The file is replaced by a rename, so a symbolic link has to be resolved first.
+    write(&file.canonicalize()?, &all)
+}
+
+/// Whether `file` has the cluster of the kubeconfig `own` under the name `context`.
+pub fn contains(file: &Path, own: &Path, context: &str) -> Result<bool> {
+    let (own, all) = (read(own)?, read(file)?);
+    let is_same = server(&own, CONTEXT).is_some_and(|own| server(&all, context) == Some(own));
+    Ok(is_same && !entry_of(&all, "contexts", context).is_null())
 }
 
 fn server<'a>(config: &'a Value, cluster: &str) -> Option<&'a str> {
@@ -188,6 +196,7 @@ mod tests {
         std::fs::write(&file, "").unwrap();
         assert!(add(&file, &own(dir.path(), 1)).unwrap());
         assert!(add_as(&file, &own(dir.path(), 2), "kontiki-dev").unwrap());
+        assert!(contains(&file, &own(dir.path(), 2), "kontiki-dev").unwrap());
         let current = super::super::read(&file).unwrap();
         assert_eq!(current.server, "https://127.0.0.1:2");
         assert!(current.identity.is_some());
@@ -204,7 +213,19 @@ mod tests {
         let foreign = "clusters:\n- name: kontiki\n  cluster: {server: 'https://10.0.0.1:6443'}\n";
         std::fs::write(&file, foreign).unwrap();
         assert!(!add(&file, &own(dir.path(), 1)).unwrap());
+        assert!(!contains(&file, &own(dir.path(), 1), CONTEXT).unwrap());
         remove(&file, &own(dir.path(), 1)).unwrap();
         assert_eq!(files::read(&file).unwrap(), foreign);
+    }
+
+    #[test]
+    fn target_of_a_link_is_emptied_and_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let (link, target) = (dir.path().join("link"), dir.path().join("target"));
+        assert!(add(&target, &own(dir.path(), 1)).unwrap());
+        std::os::unix::fs::symlink(&target, &link).unwrap();
+        remove(&link, &own(dir.path(), 1)).unwrap();
+        assert!(link.is_symlink());
+        assert!(crate::json::items(&read(&link).unwrap()["users"]).is_empty());
     }
 }
