@@ -8,7 +8,7 @@ use super::types::{
     BackendRef, Condition, Gateway, HttpRoute, HttpRouteMatch, HttpRouteRule, ParentRef,
 };
 use super::{ConditionReason, ObjectResolver, is_reference_allowed};
-use crate::{Backend, Host, Listener, Match, PathMatch, Port, Routes, Rule};
+use crate::{Backend, Filter, Host, Listener, Match, PathMatch, Port, Routes, Rule};
 
 /// Stands for a timeout of zero, with which a route turns off the proxy's default. It is a year.
 const UNLIMITED_MS: u64 = 365 * 24 * 3_600_000;
@@ -36,6 +36,9 @@ pub struct ParentStatus {
 pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRoute {
     let namespace = route.metadata.namespace.as_deref().unwrap_or_default();
     let unsupported = route.spec.rules.iter().find_map(unsupported);
+    // An extension may restrict access, so the route's requests must fail instead of reaching another route.
+    let mut filters = route.spec.rules.iter().flat_map(all_filters);
+    let is_closed = filters.any(|filter| filter.kind == "ExtensionRef");
     let refs = route.spec.rules.iter().flat_map(|rule| &rule.backend_refs);
     let unresolved = refs.into_iter().find_map(|reference| {
         let (namespace, port) = match target(reference, namespace, resolver) {
@@ -55,12 +58,12 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRo
         let Some(gateway) = gateway.filter(|_| parent_ref.is_gateway()) else {
             continue;
         };
-        let accepted = match &unsupported {
-            Some(reason) => Err(reason.clone()),
-            None => attach(route, parent_ref, &gateway, resolver),
-        };
-        let attached = accepted.iter().flatten();
-        proxy_listeners.extend(attached.map(|(_, listener)| listener.clone()));
+        let attached = attach(route, parent_ref, &gateway, resolver);
+        if unsupported.is_none() || is_closed {
+            let attached = attached.iter().flatten();
+            proxy_listeners.extend(attached.map(|(_, listener)| listener.clone()));
+        }
+        let accepted = unsupported.clone().map_or(attached, Err);
         parents.push(ParentStatus {
             parent_ref: parent_ref.clone(),
             accepted: accepted.map(|all| all.into_iter().map(|(name, _)| name).collect()),
@@ -79,6 +82,13 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRo
         backends: rule.backend_refs.iter().map(backend).collect(),
         is_missing_500: true,
         timeout_ms: timeout_ms(rule),
+    });
+    let rules = rules.map(|mut rule| {
+        if is_closed {
+            rule.filters.clear();
+            rule.backends.clear();
+        }
+        rule
     });
     let routes = Routes {
         created: crate::rule::created(&route.metadata),
@@ -164,8 +174,7 @@ fn unsupported(rule: &HttpRouteRule) -> Option<ConditionReason> {
         let message = "regular expression matches are not supported";
         return Some(ConditionReason::new("UnsupportedValue", message));
     }
-    let backend_filters = rule.backend_refs.iter().flat_map(|it| &it.filters);
-    let other = rule.filters.iter().chain(backend_filters).find(|filter| {
+    let other = all_filters(rule).find(|filter| {
         filter.request_header_modifier.is_none()
             && filter.response_header_modifier.is_none()
             && filter.request_redirect.is_none()
@@ -175,6 +184,11 @@ fn unsupported(rule: &HttpRouteRule) -> Option<ConditionReason> {
         let message = format!("the filter {} is not supported", filter.kind);
         ConditionReason::new("UnsupportedValue", message)
     })
+}
+
+fn all_filters(rule: &HttpRouteRule) -> impl Iterator<Item = &Filter> {
+    let of_backends = rule.backend_refs.iter().flat_map(|it| &it.filters);
+    rule.filters.iter().chain(of_backends)
 }
 
 fn to_match(route_match: &HttpRouteMatch) -> Match {

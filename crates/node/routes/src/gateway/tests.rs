@@ -96,6 +96,20 @@ fn routes_attach_to_allowed_listeners_with_matching_hostnames() {
 }
 
 #[test]
+fn route_with_an_extension_keeps_its_requests_and_fails_them() {
+    let spec = json!({"parentRefs": [{"name": "gate"}], "rules": [{
+        "matches": [{"path": {"type": "PathPrefix", "value": "/admin"}}],
+        "filters": [{"type": "ExtensionRef", "extensionRef": {"kind": "Middleware", "name": "login"}}],
+        "backendRefs": [{"name": "web", "port": 80}],
+    }]});
+    assert_eq!(attached("infra", spec.clone()), "UnsupportedValue");
+    let evaluated = evaluate(&route("infra", spec), &FakeResolver::default());
+    let rule = &evaluated.routes.rules[0];
+    assert_eq!(rule.matches[0].path, PathMatch::prefix("/admin"));
+    assert!(rule.backends.is_empty() && rule.filters.is_empty() && rule.is_missing_500);
+}
+
+#[test]
 fn invalid_listeners_report_reasons() {
     let resolver = FakeResolver::default();
     let gateway = resolver.gateway("infra", "gate").unwrap();
