@@ -251,7 +251,9 @@ impl Mesh {
         let choose = |peer: &Peer| paths::choose(own, peer.announcement.as_ref(), self.cluster_end);
 
         let own_source = shares_machine.then_some(network.pod_cidr);
-        let mut ipv4 = Family::new(Routes::load(node.handle, hash, own_source).await?);
+        let routes = Routes::load(node.handle, hash, own_source).await?;
+        let mut ipv4 =
+            Family::new(routes.with_precedence([network.cluster_cidr, network.service_cidr]));
         ipv4.add_services(network.service_cidr, node.bridge_index, network.pod_cidr)
             .await?;
         if is_encrypted {
@@ -275,7 +277,8 @@ impl Mesh {
         links::enable_ipv6(node.handle, &self.names.bridge, gateway, length).await?;
         programs::forward_ipv6()?;
         let own_source = shares_machine.then_some(own.pod_cidr);
-        let mut ipv6 = Family::new(Routes::load(node.handle, hash, own_source).await?);
+        let routes = Routes::load(node.handle, hash, own_source).await?;
+        let mut ipv6 = Family::new(routes.with_precedence([own.cluster_cidr, own.service_cidr]));
         ipv6.add_services(own.service_cidr, node.bridge_index, own.pod_cidr)
             .await?;
         if is_encrypted {

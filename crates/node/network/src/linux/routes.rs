@@ -2,18 +2,18 @@
 //!
 //! Our routes are recognized by their protocol number, and by a metric that is specific to this node.
 
+mod rules;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use futures::TryStreamExt as _;
 use nix::errno::Errno;
-use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::address::AddressAttribute;
 use rtnetlink::packet_route::route::{
     RouteAddress, RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType,
 };
-use rtnetlink::packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
-use rtnetlink::{Handle, IpVersion, RouteMessageBuilder};
+use rtnetlink::{Handle, RouteMessageBuilder};
 
 use super::{check, kernel};
 use crate::{Address, Cidr, Result};
@@ -23,8 +23,6 @@ const PROTOCOL: RouteProtocol = RouteProtocol::Other(107);
 const MAIN_TABLE: u32 = RouteHeader::RT_TABLE_MAIN as u32;
 /// The numbers of the nodes' own tables start here, far above those that people choose.
 const OWN_TABLES: u32 = 0x6b74_0000;
-/// Before the rule of the main table, which has 32,766.
-const RULE_PRIORITY: u32 = 32_000;
 
 /// Where a route leads.
 #[derive(Debug, Clone, Copy)]
@@ -51,6 +49,8 @@ pub struct Routes<A> {
     tables: Vec<u32>,
     /// The pod CIDR whose packets use the node's own table.
     own_source: Option<Cidr<A>>,
+    /// The networks whose routes take precedence over other programs' tables.
+    networks: Vec<Cidr<A>>,
     /// By table and destination.
     unclaimed: BTreeMap<(u32, Cidr<A>), RouteMessage>,
 }
@@ -66,8 +66,15 @@ impl<A: Address> Routes<A> {
             metric,
             tables: [MAIN_TABLE].into_iter().chain(own_table).collect(),
             own_source,
+            networks: Vec::new(),
             unclaimed: ours(handle, metric).await?,
         })
+    }
+
+    /// Makes the main table's routes within these networks win over a VPN that has a routing table of its own.
+    pub fn with_precedence(mut self, networks: [Cidr<A>; 2]) -> Self {
+        self.networks = networks.into();
+        self
     }
 
     /// Whether any route that was found leads to another machine directly.
@@ -136,7 +143,7 @@ impl<A: Address> Routes<A> {
 
     /// Removes the routes that were neither set nor kept.
     pub async fn finish(mut self) -> Result<()> {
-        self.set_rule().await?;
+        rules::set(&self.handle, self.metric, self.own_source, &self.networks).await?;
         for ((_, prefix), route) in std::mem::take(&mut self.unclaimed) {
             let gone = self.handle.route().del(route).execute().await;
             // Routes disappear with their link.
@@ -144,49 +151,6 @@ impl<A: Address> Routes<A> {
             check(gone, &ignored, format!("remove route to {prefix}"))?;
         }
         Ok(())
-    }
-
-    /// Adds or removes the rule that selects the node's own table.
-    async fn set_rule(&self) -> Result<()> {
-        let (version, family) = match A::BITS {
-            32 => (IpVersion::V4, AddressFamily::Inet),
-            _ => (IpVersion::V6, AddressFamily::Inet6),
-        };
-        let table = OWN_TABLES + self.metric;
-        let source = self
-            .own_source
-            .map(|it| RuleAttribute::Source(it.network().into()));
-        // A kernel without policy routing has no rules to remove.
-        let rules = self
-            .handle
-            .rule()
-            .get(version)
-            .execute()
-            .try_collect()
-            .await;
-        let rules: Vec<RuleMessage> = rules.unwrap_or_default();
-        for rule in rules {
-            let is_ours = rule.header.family == family
-                && rule.attributes.contains(&RuleAttribute::Table(table));
-            if is_ours
-                && !source
-                    .as_ref()
-                    .is_some_and(|it| rule.attributes.contains(it))
-            {
-                let gone = self.handle.rule().del(rule).execute().await;
-                check(gone, &[Errno::ENOENT], "remove a routing rule")?;
-            }
-        }
-        let (Some(pods), Some(source)) = (self.own_source, source) else {
-            return Ok(());
-        };
-        let request = self.handle.rule().add().action(RuleAction::ToTable);
-        let mut request = request.table_id(table).priority(RULE_PRIORITY);
-        let rule = request.message_mut();
-        (rule.header.family, rule.header.src_len) = (family, pods.prefix_len());
-        rule.attributes.push(source);
-        let what = format!("routing rule for {pods}");
-        check(request.execute().await, &[Errno::EEXIST], what)
     }
 }
 

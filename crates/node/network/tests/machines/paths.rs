@@ -124,6 +124,26 @@ fn the_mtu_of_running_pods_follows_the_link() {
     }
 }
 
+/// As Tailscale does for an exit node, with local network access.
+#[test]
+fn vpn_with_a_routing_table_of_its_own_does_not_take_the_pods_packets() {
+    let switch = Switch::new("vpn");
+    let (machines, [first, second]) = pair(&switch, [Backend::Vxlan; 2]);
+    for command in [
+        "ip route add blackhole default table 52",
+        "ip route add throw 192.0.2.0/24 table 52",
+        "ip rule add priority 5270 table 52",
+        "ip -6 route add blackhole default table 52",
+        "ip -6 route add throw fe80::/64 table 52",
+        "ip -6 rule add priority 5270 table 52",
+    ] {
+        machines[0].output(command);
+    }
+    configure_all(&[&first, &second]);
+    assert_reaches(&first, &second);
+    assert_reaches(&second, &first);
+}
+
 #[test]
 fn nodes_that_share_a_machine_each_have_a_tunnel() {
     let switch = Switch::new("shared");
@@ -146,10 +166,10 @@ fn nodes_that_share_a_machine_each_have_a_tunnel() {
         .call(|linux| async move { linux.cleanup().await })
         .unwrap();
     for family in ["-4", "-6"] {
+        let rules = machines[0].output(&format!("ip {family} rule"));
         assert!(
-            !machines[0]
-                .output(&format!("ip {family} rule"))
-                .contains("32000:")
+            !rules.contains("3999:") && !rules.contains(" to "),
+            "{rules}"
         );
         let routes = machines[0].output(&format!("ip {family} route show table all"));
         assert!(!routes.contains("proto 107"), "{routes}");
