@@ -117,6 +117,16 @@ async fn explain_reports_why_each_node_rejects_a_pending_pod() {
         "{output:#}"
     );
     assert_eq!(rejection["remedy"], "3000m cpu free, has 1000m");
+    let plain = cluster.run_ok(&["explain", "pod", "big"]);
+    assert!(
+        plain.contains("3000m cpu free") && !plain.contains("SCORE"),
+        "{plain}"
+    );
+    let scored = cluster.run_ok(&["explain", "pod", "big", "--scores"]);
+    assert!(
+        scored.contains("SCORE") && scored.contains("large"),
+        "{scored}"
+    );
     let output = cluster.kontiki(&["explain", "pod", "nobody"]);
     assert!(String::from_utf8_lossy(&output.stderr).contains("there is no pod nobody"));
 }

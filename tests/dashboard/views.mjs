@@ -60,7 +60,7 @@ export async function applicationsShowRolloutAndNewestError({ open }) {
   await see(rows(page), 'shop', 'Failing', '1 updated', 'secret "keys" not found');
   await link(page, 'Overview').click();
   await link(region(page, 'Needs attention'), 'shop').click();
-  await see(region(page, 'Why it does not run'), 'main is waiting', 'secret "keys" not found');
+  await see(region(page, 'Why it does not run'), 'Container main cannot be configured', 'secret "keys" not found');
 }
 
 export async function pendingPodIsExplainedByNode({ open }) {

@@ -15,6 +15,7 @@ mod dns;
 mod docker_differences;
 mod dual_stack;
 mod engine;
+mod explain;
 mod host_address;
 mod idle;
 mod ingress;

@@ -1,6 +1,16 @@
-//! Why a pod, or a workload's first unready pod, is not running: its own problems and, for each node, which filter rejects it and
-//! what would have to change.
+//! Why an object does not work: a pod, a workload, a Service, an Ingress, a claim or a node. Each module finds the [`Cause`]s for
+//! one kind, and follows references to the others, so that the answer names what has to change.
 
+mod cause;
+mod claim;
+mod container;
+mod ingress;
+mod node;
+mod pod;
+mod reader;
+mod service;
+#[cfg(test)]
+mod tests;
 mod workload;
 
 use std::collections::BTreeMap;
@@ -11,49 +21,70 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::history::ObjectRef;
-use kontiki_client::json::{items, text};
+use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::pod_problems;
 pub use kontiki_scheduler::{NodeReport, Report};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
+pub use self::cause::Cause;
+use self::reader::Reader;
 use crate::placement;
 
-/// What can be said with access to the pod's namespace alone.
+/// What can be said without listing the cluster's nodes and pods.
+#[derive(Default)]
 pub struct Explanation {
-    /// How many pods of the workload are ready, followed by its failures; empty for a pod.
+    /// The most likely cause comes first. Empty if nothing is wrong.
+    pub causes: Vec<Cause>,
+    /// The object's state in one line, followed by a workload's failure conditions; empty for a pod.
     pub workload: Vec<String>,
-    /// `None` if all pods of the workload are ready.
+    /// The pod that was asked for, or the pod that stands for a workload's unready pods.
     pub pod: Option<Value>,
-    /// The problems of the pod on its node.
+    /// The symptoms of that pod on its node.
     pub problems: Vec<String>,
+    /// What could not be read, and may hide a cause.
+    pub notes: Vec<String>,
 }
 
 impl Explanation {
-    pub async fn new(objects: &ObjectClient, object_ref: &ObjectRef) -> Result<Self> {
-        let (workload, pod) = if object_ref.resource.plural == "pods" {
-            let (namespace, name) = (&object_ref.namespace, &object_ref.name);
-            let missing = || {
-                let message = format!(
-                    "there is no pod {name} in namespace {namespace}; see `kubectl get pods -A`"
-                );
-                with_reason(Reason::NotFound, message)
-            };
-            let pod = objects.get(&object_ref.path()).await?;
-            (Vec::new(), Some(pod.ok_or_else(missing)?))
-        } else {
-            workload::describe(objects, object_ref).await?
+    pub async fn new(objects: &ObjectClient, object_ref: &ObjectRef, now_ms: u64) -> Result<Self> {
+        let object = objects.get(&object_ref.path()).await?;
+        let object = object.ok_or_else(|| not_found(object_ref))?;
+        let reader = Reader::new(objects, now_ms);
+        let resource = &object_ref.resource;
+        let mut explanation = match (resource.api_version.as_str(), resource.kind.as_str()) {
+            ("v1", "Pod") => Self {
+                causes: pod::causes(&reader, &object).await,
+                pod: Some(object),
+                ..Self::default()
+            },
+            ("v1", "Service") => service::explain(&reader, &object).await?,
+            ("v1", "PersistentVolumeClaim") => claim::explain(&reader, &object).await,
+            ("v1", "Node") => node::explain(&object, now_ms),
+            ("networking.k8s.io/v1", "Ingress") => ingress::explain(&reader, &object).await?,
+            _ => workload::explain(&reader, resource, &object).await?,
         };
-        let problems = match &pod {
-            Some(pod) => pod_problems::describe(pod, &events(objects, pod).await),
-            None => Vec::new(),
-        };
-        Ok(Self {
-            workload,
-            pod,
-            problems,
-        })
+        if let Some(pod) = &explanation.pod {
+            explanation.problems = pod_problems::describe(pod, &reader.events(pod).await);
+        }
+        explanation.notes = reader.into_notes();
+        Ok(explanation)
+    }
+
+    /// The explanation of an object that has no pods.
+    fn of_state(state: String, causes: Vec<Cause>) -> Self {
+        Self {
+            causes,
+            workload: vec![state],
+            ..Self::default()
+        }
+    }
+
+    /// Whether there is a pod that has no node yet.
+    pub fn is_unscheduled(&self) -> bool {
+        let pod = self.pod.as_ref();
+        pod.is_some_and(|pod| text(&pod["spec"]["nodeName"]).is_empty())
     }
 
     /// The pod's scheduling state in one line.
@@ -77,7 +108,7 @@ impl Explanation {
 
     pub fn to_json(&self, report: Option<&Report>) -> Value {
         let Some(pod) = &self.pod else {
-            return json!({"troubles": [], "nodes": []});
+            return json!({"causes": self.causes, "troubles": [], "nodes": []});
         };
         let everywhere = report.and_then(|report| report.pre_filter_failure.as_ref());
         let node = |node: &NodeReport| {
@@ -99,6 +130,7 @@ impl Explanation {
             "namespace": pod["metadata"]["namespace"],
             "name": pod["metadata"]["name"],
             "nodeName": pod["spec"]["nodeName"],
+            "causes": self.causes,
             "troubles": self.problems,
             "everywhere": everywhere.map(|(plugin, reason)| json!({"plugin": plugin, "reason": reason})),
             "nodes": nodes.map(node).collect::<Vec<_>>(),
@@ -106,14 +138,16 @@ impl Explanation {
     }
 }
 
-/// The warning events of a pod; empty if the user may not read them.
-async fn events(objects: &ObjectClient, pod: &Value) -> Vec<Value> {
-    let namespace = text(&pod["metadata"]["namespace"]);
-    let uid = text(&pod["metadata"]["uid"]);
-    let selector = format!("fieldSelector=type%3DWarning,involvedObject.uid%3D{uid}");
-    let path = format!("/api/v1/namespaces/{namespace}/events?{selector}");
-    let list = objects.get(&path).await.ok().flatten().unwrap_or_default();
-    items(&list["items"]).to_vec()
+fn not_found(object_ref: &ObjectRef) -> anyhow::Error {
+    let (resource, name) = (&object_ref.resource, &object_ref.name);
+    let (kind, plural) = (resource.kind.to_lowercase(), &resource.plural);
+    let message = match object_ref.namespace.as_str() {
+        "" => format!("there is no {kind} {name}; see `kubectl get {plural}`"),
+        namespace => format!(
+            "there is no {kind} {name} in namespace {namespace}; see `kubectl get {plural} -A`"
+        ),
+    };
+    with_reason(Reason::NotFound, message)
 }
 
 fn summary(pod: &Value) -> String {
@@ -125,27 +159,8 @@ fn summary(pod: &Value) -> String {
         node if pod_problems::is_ready(pod) => return format!("{name} is on {node} and ready."),
         node => return format!("{name} is on {node}."),
     }
-    let scheduler = text(&pod["spec"]["schedulerName"]);
-    if !matches!(scheduler, "" | "default-scheduler") {
-        return format!(
-            "{name} uses the scheduler or profile {scheduler:?}, and stays pending if there is none with that name. \
-             With the default profile:"
-        );
-    }
-    let gates = items(&pod["spec"]["schedulingGates"]).iter();
-    let gates: Vec<_> = gates.map(|gate| text(&gate["name"])).collect();
-    if !gates.is_empty() {
-        let gates = gates.join(", ");
-        return format!("{name} is blocked by scheduling gates: {gates}");
-    }
-    let nominated = text(&pod["status"]["nominatedNodeName"]);
-    let message = items(&pod["status"]["conditions"])
-        .iter()
-        .find(|condition| condition["type"] == "PodScheduled")
-        .map_or("", |condition| text(&condition["message"]));
-    match (nominated, message) {
-        ("", "") => format!("{name} is waiting for a node."),
-        ("", message) => format!("{name} is waiting for a node: {message}"),
-        (node, message) => format!("{name} is waiting for preemption on {node}: {message}"),
+    match text(&pod["status"]["nominatedNodeName"]) {
+        "" => format!("{name} is waiting for a node."),
+        node => format!("{name} is waiting for preemption on {node}."),
     }
 }

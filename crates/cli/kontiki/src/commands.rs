@@ -72,7 +72,7 @@ enum Command {
     Gateway(gateway::Args),
     /// Run one node
     Agent(agent::Args),
-    /// Explain why a pod or a workload is not running, or why it got its node
+    /// Explain why a workload, pod, Service, Ingress, claim or node does not work
     Explain(explain::Args),
     /// Show what applying manifests would change, and where new pods would be scheduled
     ///

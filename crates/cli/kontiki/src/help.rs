@@ -103,9 +103,10 @@ const EXAMPLES: &[(&str, &str)] = &[
         "for scripts: fail on warnings too",
     ),
     ("explain deployment/web", "why its pods do not run"),
+    ("explain service/web", "why it has no endpoints"),
     (
-        "explain pod/db-0 -n shop",
-        "why this pod waits, or is on its node",
+        "explain pod/db-0 -n shop --scores",
+        "why this pod is on its node",
     ),
     ("plan -f app.yaml", "what would change"),
     (

@@ -1,18 +1,18 @@
-//! Finds the pods of Deployments, Jobs, Services and all other kinds that select pods, since these determine their health.
+//! Why a Deployment, a Job or another kind that selects pods is not healthy: it cannot create pods, or one of them does not run.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result};
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_base::status::Reason;
-use kontiki_client::error::with_reason;
-use kontiki_client::history::ObjectRef;
-use kontiki_client::json::{items, text};
-use kontiki_client::objects::ObjectClient;
+use kontiki_client::json::{items, text, true_condition};
+use kontiki_client::objects::Resource;
 use kontiki_client::pod_problems::is_ready;
 use serde::Deserialize as _;
 use serde_json::Value;
+
+use super::reader::{Reader, name_of, namespace_of, newest};
+use super::{Cause, Explanation, pod};
 
 /// Conditions that indicate a problem, by type and status.
 const FAILURE_CONDITIONS: [(&str, &str); 3] = [
@@ -21,37 +21,116 @@ const FAILURE_CONDITIONS: [(&str, &str); 3] = [
     ("Failed", "True"),
 ];
 
-/// The problems of a workload, and its first pod that is not ready.
-pub async fn describe(
-    objects: &ObjectClient,
-    object_ref: &ObjectRef,
-) -> Result<(Vec<String>, Option<Value>)> {
-    let (kind, name) = (&object_ref.resource.plural, &object_ref.name);
-    let found = objects.get(&object_ref.path()).await?;
-    let found =
-        found.ok_or_else(|| with_reason(Reason::NotFound, format!("there is no {kind}/{name}")))?;
-    let selector = selector(&found["spec"]["selector"]);
-    let selector = selector.with_context(|| {
-        format!("{kind} have no pods; specify a pod, or an object that selects pods, such as a deployment")
+pub async fn explain(
+    reader: &Reader<'_>,
+    resource: &Resource,
+    workload: &Value,
+) -> Result<Explanation> {
+    let plural = &resource.plural;
+    let selector = selector(&workload["spec"]["selector"]).with_context(|| {
+        format!(
+            "{plural} cannot be explained; name a pod, a workload that selects pods, a service, an ingress, a claim or a node"
+        )
     })?;
-    let selector = selector.to_string();
-    let query: String = url::form_urlencoded::byte_serialize(selector.as_bytes()).collect();
-    let namespace = &object_ref.namespace;
-    let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={query}");
-    let list = objects.get(&path).await?.unwrap_or_default();
-    let mut pods = items(&list["items"]).to_vec();
-    // Completed and terminating pods do not count.
+    let pods = active_pods(reader, namespace_of(workload), &selector).await?;
+    let n_ready = pods.iter().filter(|pod| is_ready(pod)).count();
+    let n_desired = [
+        &workload["spec"]["replicas"],
+        &workload["status"]["desiredNumberScheduled"],
+    ];
+    let n_desired = n_desired.into_iter().find_map(Value::as_u64);
+    let n_desired = n_desired.unwrap_or(pods.len() as u64);
+    let name = name_of(workload);
+    let mut lines = vec![format!(
+        "{plural}/{name}: {n_ready} of {n_desired} pods ready"
+    )];
+    lines.extend(failure_conditions(workload).map(|line| format!("  {line}")));
+    // The failed attempts of a Job that has succeeded since are of no interest.
+    if true_condition(workload, "Complete").is_some() {
+        let state = format!("{plural}/{name} has completed");
+        return Ok(Explanation::of_state(state, Vec::new()));
+    }
+
+    let is_short = (pods.len() as u64) < n_desired || pods.is_empty();
+    let mut causes = Vec::from_iter(creation_failure(reader, workload, is_short).await);
+    let pod = unready_pod(pods);
+    if let Some(pod) = &pod {
+        causes.extend(pod::causes(reader, pod).await);
+    }
+    causes.extend(stopped_on_request(workload));
+    if causes.is_empty() {
+        causes.extend(failure_conditions(workload).map(Cause::new));
+    }
+    Ok(Explanation {
+        causes,
+        workload: lines,
+        pod,
+        ..Explanation::default()
+    })
+}
+
+/// The pods that a selector matches, without those that have completed or are terminating.
+pub async fn active_pods(
+    reader: &Reader<'_>,
+    namespace: &str,
+    selector: &LabelSelector,
+) -> Result<Vec<Value>> {
+    let mut pods = reader.pods(namespace, selector).await?;
     pods.retain(|pod| {
         pod.phase() != PodPhase::Succeeded && pod["metadata"]["deletionTimestamp"].is_null()
     });
-    let n_ready = pods.iter().filter(|pod| is_ready(pod)).count();
-    let n_desired = found["spec"]["replicas"].as_u64();
-    let n_desired = n_desired.unwrap_or(pods.len() as u64);
-    let mut lines = vec![format!(
-        "{kind}/{name}: {n_ready} of {n_desired} pods ready"
-    )];
-    lines.extend(failure_conditions(&found).map(|line| format!("  {line}")));
-    Ok((lines, pods.into_iter().find(|pod| !is_ready(pod))))
+    Ok(pods)
+}
+
+/// The unready pod that says most: one that is still trying before one that has failed, and then the newest, which has the
+/// current template.
+pub fn unready_pod(pods: Vec<Value>) -> Option<Value> {
+    let unready = pods.into_iter().filter(|pod| !is_ready(pod));
+    unready.max_by_key(|pod| {
+        let created = text(&pod["metadata"]["creationTimestamp"]).to_owned();
+        (pod.phase() != PodPhase::Failed, created)
+    })
+}
+
+/// Only Deployments and ReplicaSets have a condition for this. Other kinds record an event, which may be old, so it only counts
+/// while pods are missing.
+async fn creation_failure(reader: &Reader<'_>, workload: &Value, is_short: bool) -> Option<Cause> {
+    let message = match true_condition(workload, "ReplicaFailure") {
+        Some(condition) => text(&condition["message"]).to_owned(),
+        None if is_short => {
+            let events = reader.events(workload).await;
+            text(&newest(&events, |it| it["reason"] == "FailedCreate")?["message"]).to_owned()
+        }
+        None => return None,
+    };
+    let cause = Cause::new(format!("Its pods cannot be created: {message}"));
+    let namespace = namespace_of(workload);
+    let account = text(&workload["spec"]["template"]["spec"]["serviceAccountName"]);
+    Some(
+        if message.contains("serviceaccount") && !account.is_empty() {
+            cause.remedy(format!(
+            "Run `kubectl create serviceaccount -n {namespace} {account}`, or correct `serviceAccountName`."
+        ))
+        } else if message.contains("quota") {
+            cause.remedy(format!("See `kubectl describe quota -n {namespace}`."))
+        } else {
+            cause
+        },
+    )
+}
+
+fn stopped_on_request(workload: &Value) -> Option<Cause> {
+    let spec = &workload["spec"];
+    let (summary, remedy) = if spec["replicas"] == 0 {
+        ("It is scaled to zero.", "Run `kubectl scale`.")
+    } else if spec["paused"] == true {
+        ("Its rollout is paused.", "Run `kubectl rollout resume`.")
+    } else if spec["suspend"] == true {
+        ("It is suspended.", "Set `spec.suspend` to false.")
+    } else {
+        return None;
+    };
+    Some(Cause::new(summary).remedy(remedy))
 }
 
 fn failure_conditions(object: &Value) -> impl Iterator<Item = String> {
@@ -64,7 +143,7 @@ fn failure_conditions(object: &Value) -> impl Iterator<Item = String> {
 }
 
 /// Reads a selector of either format; `None` if there is none.
-fn selector(selector: &Value) -> Option<LabelSelector> {
+pub fn selector(selector: &Value) -> Option<LabelSelector> {
     let fields = selector.as_object().filter(|fields| !fields.is_empty())?;
     // Services and ReplicationControllers have a plain map of labels.
     if fields.values().all(Value::is_string) {

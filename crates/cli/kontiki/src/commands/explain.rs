@@ -1,71 +1,132 @@
-//! `kontiki explain KIND/NAME`: shows why a pod, or a workload's first unready pod, is not running. For each node, it shows which
-//! filter rejects the pod, and what would have to change.
+//! `kontiki explain KIND/NAME`: shows why an object does not work, the cause first. For a pod without a node, it also shows what
+//! each node lacks.
+
+use std::cmp::Reverse;
 
 use anyhow::Result;
-use kontiki_actions::explain::{Explanation, NodeReport, Report};
+use kontiki_actions::explain::{Cause, Explanation, NodeReport, Report};
+use kontiki_base::clock::SystemClock;
 use kontiki_client::json::text;
 use kontiki_io::output;
-use serde_json::Value;
+use kontiki_io::style::{Style, write_stdout_line};
 
 use super::history::ObjectArgs;
 use crate::format::FormatArgs;
+
+/// The number of nodes that are listed without `--scores`.
+const MAX_NODES: usize = 20;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
     target: ObjectArgs,
+    /// List all nodes, with the scores that the scheduler would give them for the pod
+    #[arg(long)]
+    scores: bool,
     #[command(flatten)]
     format: FormatArgs,
 }
 
 pub async fn run(args: Args) -> Result<()> {
     let (objects, object_ref) = args.target.find().await?;
-    let explanation = Explanation::new(&objects, &object_ref).await?;
-    if !args.format.is_document() {
-        for line in &explanation.workload {
-            println!("{}", output::single_line(line));
-        }
+    let now_ms = SystemClock::shared().unix_ms();
+    let explanation = Explanation::new(&objects, &object_ref, now_ms).await?;
+    let is_document = args.format.is_document();
+    if !is_document {
+        print_explanation(&explanation);
     }
-    let mut notes = Vec::new();
-    let report = explanation.report(&objects, &mut notes).await;
+    let mut notes = explanation.notes.clone();
+    // The verdicts take a list of all nodes and pods, which is slow in a large cluster and forbidden to many users.
+    let report = if is_document || args.scores {
+        explanation.report(&objects, &mut notes).await
+    } else if explanation.is_unscheduled() {
+        let report = explanation.report(&objects, &mut notes).await;
+        Ok(report.unwrap_or_else(|error| {
+            notes.push(format!("{error:#}"));
+            None
+        }))
+    } else {
+        Ok(None)
+    };
     notes.iter().for_each(|note| eprintln!("note: {note}"));
     let report = report?;
-    if args.format.is_document() {
+    if is_document {
         return args.format.print(&explanation.to_json(report.as_ref()));
     }
-    let (Some(pod), Some(summary), Some(report)) =
-        (&explanation.pod, explanation.summary(), report)
-    else {
-        return Ok(());
-    };
-    println!("{}", output::single_line(&summary));
-    for line in &explanation.problems {
-        println!("  {}", output::single_line(line));
+    match (&explanation.pod, report) {
+        (Some(pod), Some(report)) if args.scores => {
+            print_scores(text(&pod["spec"]["nodeName"]), &report);
+        }
+        (_, Some(report)) => print_rejections(&report),
+        _ if args.scores => eprintln!("note: there is no unready pod to score; name a pod"),
+        _ => {}
     }
+    Ok(())
+}
+
+fn print_explanation(explanation: &Explanation) {
+    for cause in &explanation.causes {
+        print_cause(cause);
+        println!();
+    }
+    for line in explanation.workload.iter().chain(&explanation.summary()) {
+        write_stdout_line(&[line.as_str().into()]);
+    }
+}
+
+fn print_cause(cause: &Cause) {
+    write_stdout_line(&[Style::Strong.of(output::single_line(&cause.summary))]);
+    for line in cause.details.iter().flat_map(|detail| detail.lines()) {
+        write_stdout_line(&["  ".into(), line.into()]);
+    }
+    if !cause.log.is_empty() {
+        println!("  Its log ends with:");
+    }
+    for line in &cause.log {
+        write_stdout_line(&[Style::Faint.of("    | "), line.replace('\t', "    ").into()]);
+    }
+    if let Some(remedy) = &cause.remedy {
+        write_stdout_line(&["  ".into(), remedy.as_str().into()]);
+    }
+}
+
+/// Lists the nodes that reject the pod, the closest first.
+fn print_rejections(report: &Report) {
+    let nodes = report.nodes.iter();
+    let mut nodes = Vec::from_iter(nodes.filter(|node| !node.filter_failures.is_empty()));
+    if nodes.is_empty() || report.pre_filter_failure.is_some() {
+        return;
+    }
+    nodes.sort_by_key(|node| node.filter_failures.len());
+    let mut rows = Vec::new();
+    for node in nodes.iter().take(MAX_NODES) {
+        for (idx, failure) in node.filter_failures.iter().enumerate() {
+            let name = if idx == 0 { node.node.as_str() } else { "" };
+            let reasons = failure.reasons.join(", ");
+            rows.push(vec![name.to_owned(), reasons, failure.remedy.clone()]);
+        }
+    }
+    println!();
+    output::table(&["NODE", "REASON", "REQUIRES"], &rows);
+    if nodes.len() > MAX_NODES {
+        println!("and {} more; --scores lists all", nodes.len() - MAX_NODES);
+    }
+}
+
+fn print_scores(current_node: &str, report: &Report) {
     if let Some((plugin, reason)) = &report.pre_filter_failure {
         println!("\nNo node fits: {reason} ({plugin})");
     }
     if report.nodes.is_empty() {
-        return Ok(());
+        return;
     }
     println!();
-    if !text(&pod["spec"]["nodeName"]).is_empty() {
+    if !current_node.is_empty() {
         println!("If it were scheduled now, the nodes would score as follows:\n");
     }
-    print_nodes(pod, &report);
-    Ok(())
-}
-
-fn print_nodes(pod: &Value, report: &Report) {
-    let current_node = text(&pod["spec"]["nodeName"]);
     let mut rows = Vec::new();
     let mut nodes: Vec<&NodeReport> = report.nodes.iter().collect();
-    nodes.sort_by_key(|node| {
-        (
-            !node.filter_failures.is_empty(),
-            std::cmp::Reverse(node.total()),
-        )
-    });
+    nodes.sort_by_key(|node| (!node.filter_failures.is_empty(), Reverse(node.total())));
     for node in nodes {
         let mark = if node.node == current_node { "*" } else { "" };
         let name = format!("{}{mark}", node.node);

@@ -36,6 +36,7 @@ import { poll } from './poll.js';
  * @property {{ageSeconds: number, message: string} | null} lastError
  */
 
+/** @typedef {{summary: string, details: string[], log: string[], remedy: string | null}} Cause */
 /** @typedef {{plugin: string, reasons: string[], remedy: string}} Refusal */
 /** @typedef {{node: string, fits: boolean, total: number, refusals: Refusal[]}} Verdict */
 
@@ -44,8 +45,7 @@ import { poll } from './poll.js';
  * @property {string[]} workload
  * @property {string | null} summary
  * @property {string | null} nodeName
- * @property {string[]} troubles
- * @property {{reason: string} | null} everywhere
+ * @property {Cause[]} causes
  * @property {Verdict[]} nodes
  * @property {string[]} notes
  */

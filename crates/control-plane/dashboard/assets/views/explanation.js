@@ -1,4 +1,4 @@
-// Why a pod does not run: the troubles of its containers, or what each node lacks.
+// Why a pod does not run: the causes that the server has found, and what each node lacks.
 
 import { explain } from '../client/endpoints.js';
 import { h } from '../lib/dom.js';
@@ -7,7 +7,7 @@ import { nodeLink } from '../ui/links.js';
 import { badge, card, loading, note } from '../ui/parts.js';
 import { table } from '../ui/table.js';
 
-/** @import {Target, Verdict} from '../client/endpoints.js' */
+/** @import {Cause, Target, Verdict} from '../client/endpoints.js' */
 
 const MAX_NODES = 50;
 
@@ -17,7 +17,8 @@ const MAX_NODES = 50;
  */
 export function explanationCard(target, { tone, problem }) {
   const { value, error } = explain(target);
-  const lines = value?.troubles.length ? value.troubles : [problem?.text ?? value?.summary ?? ''];
+  const causes = value?.causes ?? [];
+  const fallback = causes.length === 0 && (problem?.text ?? value?.summary);
   const nodes = value && !value.nodeName ? value.nodes : [];
   const notes = value && !value.nodeName ? value.notes : [];
   return card(
@@ -25,14 +26,24 @@ export function explanationCard(target, { tone, problem }) {
     null,
     h(
       'div.padded.stack',
-      lines.map((line) => line && note(tone, line)),
-      value?.everywhere && note(tone, `No node fits: ${value.everywhere.reason}`),
+      causes.map((cause) => note(tone, causeContent(cause))),
+      fallback && note(tone, fallback),
       notes.map((text) => h('p.muted', text)),
       error && h('p.muted', `No further explanation is available: ${error.message}`),
     ),
     !value && !error && loading(),
     nodes.length > 0 && verdictTable(nodes),
   );
+}
+
+/** @param {Cause} cause */
+function causeContent({ summary, details, log, remedy }) {
+  return [
+    h('strong', summary),
+    details.map((detail) => h('p', detail)),
+    log.length > 0 && h('pre', { 'aria-label': 'The end of its log' }, log.join('\n')),
+    remedy && h('p', remedy),
+  ];
 }
 
 /**

@@ -3,10 +3,10 @@
 use anyhow::Result;
 use kontiki_actions::explain::Explanation;
 use kontiki_actions::history::{self, Comparison};
+use kontiki_base::clock::SystemClock;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
 use kontiki_client::history::{ChangeType, History, ObjectRef};
-use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -65,14 +65,14 @@ async fn read_history(client: &ObjectClient, object_ref: &ObjectRef) -> Result<H
 
 pub async fn explain(client: &ObjectClient, query: Query) -> Result<Value> {
     let object_ref = find(client, &query.kind, &query.name, query.namespace)?;
-    let explanation = Explanation::new(client, &object_ref).await?;
-    let mut notes = Vec::new();
+    let explanation =
+        Explanation::new(client, &object_ref, SystemClock::shared().unix_ms()).await?;
+    let mut notes = explanation.notes.clone();
     // The page shows no verdicts for a pod that has a node, and they would take a list of all pods every few seconds.
-    let pod = explanation.pod.as_ref();
-    let report = if pod.is_some_and(|pod| !text(&pod["spec"]["nodeName"]).is_empty()) {
-        Ok(None)
-    } else {
+    let report = if explanation.is_unscheduled() {
         explanation.report(client, &mut notes).await
+    } else {
+        Ok(None)
     };
     // A viewer who may not list nodes still sees the pod's own problems.
     let report = report.unwrap_or_else(|error| {

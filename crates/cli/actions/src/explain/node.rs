@@ -1,0 +1,91 @@
+//! Why a node runs no pods, or takes no new ones.
+
+use kontiki_apimachinery::time;
+use kontiki_client::json::{items, text, true_condition};
+use kontiki_routes::reachability::pod_network_condition;
+use serde_json::Value;
+
+use super::reader::{condition, name_of};
+use super::{Cause, Explanation};
+
+/// Conditions that are bad if they are true: the type, what it means, and what helps.
+const BAD_CONDITIONS: [(&str, &str, &str); 4] = [
+    (
+        "DiskPressure",
+        "is short of disk space, and evicts pods",
+        "Free disk space on its machine, for example with `docker image prune`.",
+    ),
+    (
+        "MemoryPressure",
+        "is short of memory, and evicts pods",
+        "Add memory or nodes, or give its pods memory limits.",
+    ),
+    (
+        "PIDPressure",
+        "is short of process IDs, and evicts pods",
+        "Find the pod or program that starts so many processes on its machine.",
+    ),
+    (
+        "NetworkUnavailable",
+        "has no pod network",
+        "See the log of its agent, or of its CNI plugin.",
+    ),
+];
+/// Taints with this prefix repeat a condition or the cordon.
+const BUILT_IN_TAINTS: &str = "node.kubernetes.io/";
+
+pub fn explain(node: &Value, now_ms: u64) -> Explanation {
+    let name = name_of(node);
+    // The other conditions of a node that is not ready may be out of date.
+    if let Some(cause) = not_ready(node, now_ms) {
+        return Explanation::of_state(format!("nodes/{name} is not ready"), vec![cause]);
+    }
+    let mut causes = Vec::new();
+    if let Some(network) = pod_network_condition(node).filter(|it| it["status"] == "False") {
+        let summary = format!("Pods on node {name} cannot reach the pods of all other nodes.");
+        causes.push(Cause::new(summary).detail(text(&network["message"])));
+    }
+    for (type_, meaning, remedy) in BAD_CONDITIONS {
+        if let Some(condition) = true_condition(node, type_) {
+            let cause = Cause::new(format!("Node {name} {meaning}."));
+            causes.push(cause.detail(text(&condition["message"])).remedy(remedy));
+        }
+    }
+    if node["spec"]["unschedulable"] == true {
+        let cause = Cause::new(format!("Node {name} is cordoned, and takes no new pods."));
+        causes.push(cause.remedy(format!("Run `kubectl uncordon {name}`.")));
+    }
+    let taints = items(&node["spec"]["taints"]).iter().filter(|taint| {
+        taint["effect"] != "PreferNoSchedule" && !text(&taint["key"]).starts_with(BUILT_IN_TAINTS)
+    });
+    causes.extend(taints.map(|taint| {
+        let taint = format!("{}:{}", text(&taint["key"]), text(&taint["effect"]));
+        Cause::new(format!(
+            "Node {name} only takes pods that tolerate the taint {taint}."
+        ))
+        .remedy(format!(
+            "Give the pods a toleration, or run `kubectl taint node {name} {taint}-`."
+        ))
+    }));
+    Explanation::of_state(format!("nodes/{name} is ready"), causes)
+}
+
+/// `None` if the node is ready.
+pub fn not_ready(node: &Value, now_ms: u64) -> Option<Cause> {
+    let name = name_of(node);
+    let remedy = format!(
+        "Run `kontiki doctor` on its machine. If the machine is gone for good, run `kubectl delete node {name}`."
+    );
+    let Some(ready) = condition(node, "Ready") else {
+        let summary = format!("The agent of node {name} has never reported.");
+        return Some(Cause::new(summary).remedy(remedy));
+    };
+    let age = time::age(ready.get("lastTransitionTime"), now_ms);
+    let summary = match text(&ready["status"]) {
+        "True" => return None,
+        "False" => format!("Node {name} has not been ready for {age}."),
+        _ => format!("The agent of node {name} has not reported for {age}."),
+    };
+    let cause = Cause::new(summary).detail(text(&ready["message"]));
+    Some(cause.remedy(remedy))
+}

@@ -1,0 +1,173 @@
+//! Reads the objects, events and logs around the object that is explained. What the user may not read becomes a note, so that
+//! the rest of the explanation still appears.
+
+use std::collections::BTreeSet;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use anyhow::Result;
+use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_client::json::{items, text};
+use kontiki_client::objects::ObjectClient;
+use serde_json::Value;
+
+const LOG_LINES: usize = 10;
+const MAX_LOG_BYTES: usize = 256 * 1024;
+const MAX_LOG_LINE_CHARS: usize = 300;
+/// Logs come from the pod's node, which may not respond.
+const LOG_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The result of reading an object that another one refers to.
+pub enum Lookup {
+    Found(Value),
+    Missing,
+    /// The request failed, so the object may well exist.
+    Unknown,
+}
+
+pub struct Reader<'a> {
+    objects: &'a ObjectClient,
+    pub now_ms: u64,
+    notes: Mutex<BTreeSet<String>>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(objects: &'a ObjectClient, now_ms: u64) -> Self {
+        Self {
+            objects,
+            now_ms,
+            notes: Mutex::default(),
+        }
+    }
+
+    pub fn into_notes(self) -> Vec<String> {
+        let notes = self.notes.into_inner();
+        Vec::from_iter(notes.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    fn note(&self, what: &str, error: &anyhow::Error) {
+        let mut notes = self.notes.lock().unwrap_or_else(PoisonError::into_inner);
+        notes.insert(format!("failed to read {what}: {error:#}"));
+    }
+
+    /// Reads an object of a collection, such as `/api/v1/nodes`.
+    pub async fn get(&self, collection: &str, name: &str) -> Lookup {
+        self.try_get(collection, name)
+            .await
+            .unwrap_or_else(|error| {
+                self.note(plural_of(collection), &error);
+                Lookup::Unknown
+            })
+    }
+
+    /// Like [`get`](Self::get), but a failure leaves no note.
+    pub async fn get_quietly(&self, collection: &str, name: &str) -> Lookup {
+        self.try_get(collection, name)
+            .await
+            .unwrap_or(Lookup::Unknown)
+    }
+
+    async fn try_get(&self, collection: &str, name: &str) -> Result<Lookup> {
+        let path = format!("{collection}/{}", encode(name));
+        let object = self.objects.get(&path).await?;
+        Ok(object.map_or(Lookup::Missing, Lookup::Found))
+    }
+
+    /// `None` if the collection cannot be read. `query` is empty or starts with `?`.
+    pub async fn list(&self, collection: &str, query: &str) -> Option<Vec<Value>> {
+        let list = self.items(&format!("{collection}{query}")).await;
+        list.inspect_err(|error| self.note(plural_of(collection), error))
+            .ok()
+    }
+
+    async fn items(&self, path: &str) -> Result<Vec<Value>> {
+        let list = self.objects.get(path).await?.unwrap_or_default();
+        Ok(items(&list["items"]).to_vec())
+    }
+
+    pub async fn pods(&self, namespace: &str, selector: &LabelSelector) -> Result<Vec<Value>> {
+        let (pods, selector) = (core(namespace, "pods"), encode(&selector.to_string()));
+        self.items(&format!("{pods}?labelSelector={selector}"))
+            .await
+    }
+
+    /// The events of an object. Many users may not read events, and every cause has a plainer form without them, so a failure
+    /// leaves no note.
+    pub async fn events(&self, object: &Value) -> Vec<Value> {
+        let events = core(namespace_of(object), "events");
+        let uid = encode(text(&object["metadata"]["uid"]));
+        let path = format!("{events}?fieldSelector=involvedObject.uid%3D{uid}");
+        self.items(&path).await.unwrap_or_default()
+    }
+
+    /// The last lines of a container's log, or of the log of its previous run.
+    pub async fn log(&self, pod: &Value, container: &str, is_previous: bool) -> Vec<String> {
+        let (pods, name) = (core(namespace_of(pod), "pods"), name_of(pod));
+        let path = format!(
+            "{pods}/{name}/log?container={container}&previous={is_previous}&tailLines={LOG_LINES}&limitBytes={MAX_LOG_BYTES}"
+        );
+        let read = async {
+            let response = self.objects.send("GET", &path, None);
+            let response = tokio::time::timeout(LOG_TIMEOUT, response).await??;
+            response.check()?;
+            anyhow::Ok(response.body)
+        };
+        let body = read.await.inspect_err(|error| self.note("the log", error));
+        let body = body.unwrap_or_default();
+        let log = String::from_utf8_lossy(&body);
+        log.lines().take(LOG_LINES).map(shorten).collect()
+    }
+}
+
+/// The path of a namespaced collection of the core API group.
+pub fn core(namespace: &str, plural: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/{plural}")
+}
+
+pub fn name_of(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+pub fn namespace_of(object: &Value) -> &str {
+    text(&object["metadata"]["namespace"])
+}
+
+pub fn condition<'a>(object: &'a Value, type_: &str) -> Option<&'a Value> {
+    let mut conditions = items(&object["status"]["conditions"]).iter();
+    conditions.find(|it| it["type"] == type_)
+}
+
+/// The newest event that satisfies a condition.
+pub fn newest(events: &[Value], is_wanted: impl Fn(&Value) -> bool) -> Option<&Value> {
+    let wanted = events.iter().filter(|event| is_wanted(event));
+    // Times have whole seconds, so the revision decides between the events of one second.
+    wanted.max_by_key(|event| {
+        let revision = text(&event["metadata"]["resourceVersion"]).parse::<u64>();
+        (last_seen_ms(event), revision.ok())
+    })
+}
+
+pub fn last_seen_ms(event: &Value) -> Option<u64> {
+    let times = [
+        &event["series"]["lastObservedTime"],
+        &event["lastTimestamp"],
+        &event["eventTime"],
+    ];
+    let time = times.into_iter().find_map(Value::as_str)?;
+    kontiki_apimachinery::time::parse(time)
+}
+
+fn plural_of(collection: &str) -> &str {
+    collection.rsplit('/').next().unwrap_or(collection)
+}
+
+fn encode(text: &str) -> String {
+    url::form_urlencoded::byte_serialize(text.as_bytes()).collect()
+}
+
+fn shorten(line: &str) -> String {
+    match line.char_indices().nth(MAX_LOG_LINE_CHARS) {
+        Some((end, _)) => format!("{}...", &line[..end]),
+        None => line.to_owned(),
+    }
+}

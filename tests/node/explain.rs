@@ -1,0 +1,95 @@
+//! `kontiki explain` names the cause of common mistakes in its first line, from what a real agent reports.
+
+use kontiki_tests::{LocalCluster, eventually};
+use serde_json::{Value, json};
+
+use crate::busybox::{IMAGE, load_busybox};
+
+/// A Deployment of one sleeping container, with `container` and `pod` merged into its specs.
+fn deployment(name: &str, container: &Value, pod: &Value) -> Value {
+    let merged = |mut base: Value, more: &Value| {
+        let fields = more.as_object().unwrap().clone();
+        base.as_object_mut().unwrap().extend(fields);
+        base
+    };
+    let sleeper =
+        json!({"name": "app", "image": IMAGE, "command": ["/bin/busybox", "sleep", "1000"]});
+    let spec =
+        json!({"containers": [merged(sleeper, container)], "terminationGracePeriodSeconds": 1});
+    json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": {
+        "selector": {"matchLabels": {"app": name}},
+        "template": {"metadata": {"labels": {"app": name}}, "spec": merged(spec, pod)},
+    }})
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_line_names_the_cause() {
+    load_busybox();
+    let cluster = LocalCluster::up(1, 1);
+    let closed_port = json!({"tcpSocket": {"port": 81}, "periodSeconds": 1, "failureThreshold": 1});
+    let crash = "echo 'FATAL: no database' >&2; exit 3";
+    let none = json!({});
+    // The name, what is wrong with the container and with the pod, the first line, and a later one.
+    let cases = [
+        (
+            "crash",
+            json!({"command": ["/bin/busybox", "sh", "-c", crash]}),
+            &none,
+            "Container app exited with code 3.",
+            "| FATAL: no database",
+        ),
+        (
+            "no-command",
+            json!({"command": ["/app/server"]}),
+            &none,
+            "Container app cannot run its command.",
+            "/app/server",
+        ),
+        (
+            "no-image",
+            json!({"image": "absent:1", "imagePullPolicy": "Never"}),
+            &none,
+            "Container app cannot get its image absent:1.",
+            "kontiki image load",
+        ),
+        (
+            "no-secret",
+            json!({"envFrom": [{"secretRef": {"name": "db"}}]}),
+            &none,
+            "Container app cannot be configured: secret \"db\" not found",
+            "0 of 1 pods ready",
+        ),
+        (
+            "unready",
+            json!({"readinessProbe": closed_port}),
+            &none,
+            "Container app fails its readiness probe.",
+            "Nothing listens on port 81",
+        ),
+        (
+            "not-alive",
+            json!({"livenessProbe": closed_port}),
+            &none,
+            "Container app is restarted because its liveness probe fails.",
+            "Nothing listens on port 81",
+        ),
+        (
+            "no-account",
+            json!({}),
+            &json!({"serviceAccountName": "nobody"}),
+            "Its pods cannot be created",
+            "kubectl create serviceaccount -n default nobody",
+        ),
+    ];
+    let items = cases.iter().map(|it| deployment(it.0, &it.1, it.2));
+    let list = json!({"apiVersion": "v1", "kind": "List", "items": Vec::from_iter(items)});
+    cluster.kubectl().apply(&list.to_string()).await.unwrap();
+    for (name, _, _, first, later) in &cases {
+        eventually(&format!("{name} is explained"), || async {
+            let output = cluster.run_ok(&["explain", "deployment", name]);
+            assert!(!output.contains("SCORE"), "{output}");
+            (output.starts_with(first) && output.contains(later)).then_some(())
+        })
+        .await;
+    }
+}
