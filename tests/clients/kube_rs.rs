@@ -87,7 +87,7 @@ async fn client_reads_and_writes_objects() {
         .patch("web", &one, &Patch::Apply(&applied))
         .await
         .unwrap();
-    assert_eq!(created.spec.unwrap().replicas, Some(2));
+    assert_eq!(created.spec.replicas, Some(2));
     let mut other = applied.clone();
     other["spec"]["replicas"] = json!(3);
     let two = PatchParams::apply("two");

@@ -130,8 +130,10 @@ impl Compiler<'_> {
         self.in_progress
             .insert(definition.to_owned(), recursive.clone());
         let required = schema.get("required").and_then(Value::as_array);
-        let is_required =
-            |field: &str| required.is_some_and(|list| list.iter().any(|name| name == field));
+        let is_required = |field: &str| {
+            super::rules::is_always_written(definition, field)
+                || required.is_some_and(|list| list.iter().any(|name| name == field))
+        };
         let omitted = protobuf::omitted_when_zero(definition);
         let fields = properties.iter().map(|(field, schema)| {
             let rule = rule(definition, field);

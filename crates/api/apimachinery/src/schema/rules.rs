@@ -1,5 +1,5 @@
 //! Upstream's rules for lists and maps, which k8s-openapi omits: `listType`, `listMapKey`, `mapType`, `structType`,
-//! `patchStrategy` and `patchMergeKey` of the Go types (`k8s.io/api` v0.35).
+//! `patchStrategy` and `patchMergeKey` of the Go types (`k8s.io/api` v0.37).
 //!
 //! Only what differs from the default is listed: a list is atomic and replaced, a map or struct is granular and merged.
 
@@ -116,6 +116,16 @@ static RULES: &[(&str, &[Row])] = &[
         ("PodStatus", "hostIPs", merge_only("ip")),
         ("PodStatus", "podIPs", map(&["ip"], "ip")),
         ("PodStatus", "resourceClaimStatuses", map(&["name"], "name").retaining()),
+        ("PodStatus", "nodeAllocatableResourceClaimStatuses", map(&["resourceClaimName"], "resourceClaimName")),
+        ("PodStatus", "volumeHealth", map_only(&["name"])),
+        ("PodSpec", "evictionResponders", map(&["name"], "name")),
+        ("PodVolumeHealth", "healthConditions", map(&["status", "reason"], "status")),
+        ("VolumeHealthStatus", "healthConditions", map(&["status", "reason"], "status")),
+        ("VolumeMount", "bindMountOptions", SET),
+        ("NodeAllocatableResourceClaimStatus", "containers", SET),
+        ("NodeAllocatableResourceClaimStatus", "mapping", map(&["name"], "name")),
+        ("NodeAllocatableResourceClaimStatus", "overhead", map(&["name"], "name")),
+        ("NodePodPreemptionPolicy", "disableResizePreemption", SET),
         ("ServiceStatus", "conditions", map(&["type"], "type")),
         ("ServiceSpec", "ports", map(&["port", "protocol"], "port")),
         ("ServiceSpec", "selector", ATOMIC_MAP),
@@ -143,6 +153,7 @@ static RULES: &[(&str, &[Row])] = &[
     ]),
     ("io.k8s.api.batch.v1", &[
         ("PodFailurePolicyOnExitCodesRequirement", "values", SET),
+        ("JobSchedulingConfiguration", "resourceClaims", map(&["name"], "name")),
         ("JobStatus", "conditions", merge_only("type")),
         ("UncountedTerminatedPods", "succeeded", SET),
         ("UncountedTerminatedPods", "failed", SET),
@@ -158,6 +169,7 @@ static RULES: &[(&str, &[Row])] = &[
         ("ValidatingWebhookConfiguration", "webhooks", map(&["name"], "name")),
         ("MutatingWebhookConfiguration", "webhooks", map(&["name"], "name")),
         ("ValidatingWebhook", "matchConditions", map(&["name"], "name")),
+        ("MutatingAdmissionPolicySpec", "matchConditions", map(&["name"], "name")),
         ("MutatingWebhook", "matchConditions", map(&["name"], "name")),
     ]),
     ("io.k8s.api.certificates.v1", &[
@@ -182,10 +194,14 @@ static RULES: &[(&str, &[Row])] = &[
     ("io.k8s.api.resource.v1", &[
         ("ResourceClaimStatus", "reservedFor", map(&["uid"], "uid")),
         ("ResourceClaimStatus", "devices", map_only(&["driver", "device", "pool", "shareID"])),
+        ("DeviceCounterConsumption", "compatibilityGroups", SET),
+        ("DeviceRequestAllocationResult", "skipNodeOperations", SET),
+        ("ResourceSliceSpec", "skipNodeOperations", SET),
         ("AllocatedDeviceStatus", "conditions", map_only(&["type"])),
     ]),
     ("io.k8s.api.storage.v1", &[
         ("CSIDriverSpec", "volumeLifecycleModes", SET),
+        ("CSINodeStatus", "storageHealth", map(&["name"], "name")),
         ("CSINodeSpec", "drivers", map(&["name"], "name")),
     ]),
     ("io.k8s.apimachinery.pkg.apis.meta.v1", &[
@@ -201,6 +217,7 @@ static ATOMIC_STRUCTS: &[&str] = &[
     "io.k8s.api.admissionregistration.v1.ParamRef",
     "io.k8s.api.admissionregistration.v1.MatchResources",
     "io.k8s.api.admissionregistration.v1.NamedRuleWithOperations",
+    "io.k8s.api.core.v1.EvictionResponder",
     "io.k8s.api.core.v1.SecretReference",
     "io.k8s.api.core.v1.FileKeySelector",
     "io.k8s.api.core.v1.ObjectFieldSelector",
@@ -242,6 +259,20 @@ const BY_VALUE: &[(&str, &str)] = &[
     ("io.k8s.api.core.v1.PodTemplate", "template"),
     ("io.k8s.api.networking.v1.NetworkPolicySpec", "podSelector"),
 ];
+
+/// Fields that Go always writes, although the OpenAPI schema calls them optional.
+#[rustfmt::skip]
+const ALWAYS_WRITTEN: &[(&str, &[&str])] = &[
+    ("io.k8s.api.apps.v1.ControllerRevision", &["revision"]),
+    ("io.k8s.api.discovery.v1.EndpointSlice", &["endpoints"]),
+    ("io.k8s.api.policy.v1.PodDisruptionBudgetStatus", &["currentHealthy", "desiredHealthy", "disruptionsAllowed", "expectedPods"]),
+    ("io.k8s.api.scheduling.v1.PriorityClass", &["value"]),
+];
+
+pub(super) fn is_always_written(definition: &str, field: &str) -> bool {
+    let mut rows = ALWAYS_WRITTEN.iter();
+    rows.any(|(name, fields)| *name == definition && fields.contains(&field))
+}
 
 /// Whether a field is a struct that Go holds by value.
 pub(super) fn is_by_value(definition: &str, field: &str) -> bool {

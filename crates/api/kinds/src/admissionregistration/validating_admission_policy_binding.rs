@@ -55,7 +55,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    let (policy, policy_path) = (spec.policy_name.or_empty(), SPEC.child("policyName"));
+    let (policy, policy_path) = (spec.policy_name.as_str(), SPEC.child("policyName"));
     errors.check_required(policy_path, policy, names::dns1123_subdomain);
     if let Some(value) = &spec.param_ref {
         validate_param_ref(&mut errors, &SPEC.child("paramRef"), value);
@@ -64,7 +64,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if let Some(value) = matched.filter(|value| !value.is_null()) {
         resources::validate(&mut errors, &SPEC.child("matchResources"), value);
     }
-    validate_actions(&mut errors, spec.validation_actions.or_empty());
+    validate_actions(&mut errors, &spec.validation_actions);
     errors.0
 }
 

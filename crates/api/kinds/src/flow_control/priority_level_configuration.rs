@@ -164,8 +164,8 @@ fn validate_limited(
     limited: &LimitedPriorityLevelConfiguration,
 ) {
     validate_shares(errors, path, limited.nominal_concurrency_shares);
-    let response = limited.limit_response.clone().unwrap_or_default();
-    validate_limit_response(errors, &path.child("limitResponse"), &response);
+    let response = &limited.limit_response;
+    validate_limit_response(errors, &path.child("limitResponse"), response);
     validate_lendable_percent(errors, path, limited.lendable_percent);
     if let Some(percent) = limited
         .borrowing_limit_percent

@@ -58,7 +58,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         &metadata_path.child("labels"),
         metadata.labels.as_ref(),
     );
-    let devices = spec.spec.devices.unwrap_or_default();
+    let devices = spec.spec.and_then(|it| it.devices).unwrap_or_default();
     let claim_path = SPEC.child("spec");
     claim::validate(&mut errors, &claim_path.child("devices"), &devices);
     errors.0

@@ -134,7 +134,7 @@ fn schemas(snapshot: &Snapshot) -> Vec<Schema> {
     let mut schemas: Vec<Schema> = objects
         .filter_map(|object| {
             let schema = ok_or_warn(object.typed::<FlowSchema>())?;
-            let spec = schema.spec.clone()?;
+            let spec = schema.spec.clone();
             Some(Schema::new(&object.key.name, &object.header.uid, spec))
         })
         .collect();
@@ -157,7 +157,7 @@ fn stored_levels(snapshot: &Snapshot) -> Vec<StoredLevel> {
             Some(StoredLevel {
                 name: object.key.name.to_string(),
                 uid: object.header.uid.to_string(),
-                spec: level.spec.clone()?,
+                spec: level.spec.clone(),
             })
         })
         .collect();
@@ -195,7 +195,7 @@ fn config_of(level: &StoredLevel) -> levels::Config {
         };
     }
     let limited = level.spec.limited.clone().unwrap_or_default();
-    let response = limited.limit_response.unwrap_or_default();
+    let response = limited.limit_response;
     let limit = match response.queuing {
         Some(queuing) if response.type_ == "Queue" => LimitResponse::Queue(QueuingConfig {
             n_queues: positive(Some(queuing.queues.unwrap_or(64))) as usize,

@@ -39,7 +39,7 @@ impl Controller for BuiltInClasses {
                     name: Some(name.into()),
                     ..ObjectMeta::default()
                 },
-                value,
+                value: Some(value),
                 description: Some(description.into()),
                 ..PriorityClass::default()
             };

@@ -83,8 +83,7 @@ fn desired_spec(name: &str, mut spec: Value, stored: &Value) -> Value {
 }
 
 fn level_of(schema: &FlowSchema) -> &str {
-    let spec = schema.spec.as_ref();
-    spec.map_or("", |spec| &spec.priority_level_configuration.name)
+    &schema.spec.priority_level_configuration.name
 }
 
 /// Sets the condition that says whether the schema's priority level is missing.
@@ -103,12 +102,12 @@ fn set_dangling(plan: &mut Plan, view: &View<'_>, schema: &Stored<FlowSchema>, i
     };
     let mut conditions = schema.status.clone().unwrap_or_default();
     let conditions = conditions.conditions.get_or_insert_default();
-    let is_ours = |condition: &FlowSchemaCondition| condition.type_.as_deref() == Some(DANGLING);
+    let is_ours = |condition: &FlowSchemaCondition| condition.type_ == DANGLING;
     let before = conditions.iter().find(|condition| is_ours(condition));
     let same_status = before.filter(|condition| condition.status.as_deref() == Some(status));
     let since = same_status.and_then(|condition| condition.last_transition_time.clone());
     let condition = FlowSchemaCondition {
-        type_: Some(DANGLING.into()),
+        type_: DANGLING.into(),
         status: Some(status.into()),
         reason: Some(reason.into()),
         message: Some(message),

@@ -177,7 +177,7 @@ fn slice(view: &View<'_>) -> EndpointSlice {
     EndpointSlice {
         metadata: metadata(&[("kubernetes.io/service-name", NAME)]),
         address_type: "IPv4".into(),
-        endpoints: same.map(endpoint).collect(),
+        endpoints: Some(same.map(endpoint).collect()),
         ports: Some(vec![SlicePort {
             name: Some(PORT_NAME.into()),
             port: Some(number),

@@ -149,7 +149,7 @@ where
 }
 
 pub fn pod_to_replica_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<ReplicaSet>(view, object, |set| Some(&set.spec.as_ref()?.selector))
+    owner_keys::<ReplicaSet>(view, object, |set| Some(&set.spec.selector))
 }
 
 pub fn pod_to_replication_controllers(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
@@ -169,12 +169,12 @@ pub fn pod_to_replication_controllers(view: &View<'_>, object: &Object) -> Vec<W
 
 /// For pods and ControllerRevisions.
 pub fn to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<StatefulSet>(view, object, |set| Some(&set.spec.as_ref()?.selector))
+    owner_keys::<StatefulSet>(view, object, |set| Some(&set.spec.selector))
 }
 
 /// For pods and ControllerRevisions.
 pub fn to_daemon_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<DaemonSet>(view, object, |set| Some(&set.spec.as_ref()?.selector))
+    owner_keys::<DaemonSet>(view, object, |set| Some(&set.spec.selector))
 }
 
 pub fn pod_to_jobs(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
@@ -182,9 +182,7 @@ pub fn pod_to_jobs(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 pub fn replica_set_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<Deployment>(view, object, |deployment| {
-        Some(&deployment.spec.as_ref()?.selector)
-    })
+    owner_keys::<Deployment>(view, object, |deployment| Some(&deployment.spec.selector))
 }
 
 /// Maps a pod to the Deployment of its ReplicaSet, because a `Recreate` rollout waits for the last old pod.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
+use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
 
 use crate::framework::pods::{controller_ref, is_ready};
@@ -201,7 +202,7 @@ fn pack<'a>(
     for slice in existing.iter().copied() {
         let mut seen = BTreeSet::new();
         let mut content = Vec::new();
-        for old in &slice.endpoints {
+        for old in slice.endpoints.or_empty() {
             let key = key_of(old);
             if seen.insert(key.clone())
                 && let Some(endpoint) = missing.remove(&key)
@@ -209,7 +210,7 @@ fn pack<'a>(
                 content.push(endpoint);
             }
         }
-        let changed = content != slice.endpoints;
+        let changed = content != slice.endpoints.or_empty();
         kept.push((slice, content, changed));
     }
     let mut missing: Vec<Endpoint> = missing.into_values().collect();
@@ -229,7 +230,7 @@ fn pack<'a>(
         num_written += 1;
         let labels = labels(service);
         plan.edit(&slice.object, |value| {
-            if content != slice.endpoints {
+            if content != slice.endpoints.or_empty() {
                 value["endpoints"] = to_value(&content);
             }
             value["metadata"]["labels"] = to_value(&labels);
@@ -293,7 +294,7 @@ fn new_slice(
             ..ObjectMeta::default()
         },
         address_type: family.into(),
-        endpoints,
+        endpoints: Some(endpoints),
         ports: (!ports.is_empty()).then(|| Port::for_slice(ports)),
     }
 }

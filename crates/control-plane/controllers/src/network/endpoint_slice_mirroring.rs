@@ -186,7 +186,7 @@ fn slice(
             ..ObjectMeta::default()
         },
         address_type: family.clone(),
-        endpoints: content,
+        endpoints: Some(content),
         ports: (!ports.is_empty()).then(|| Port::for_slice(ports)),
     }
 }

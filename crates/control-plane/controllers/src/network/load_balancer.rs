@@ -230,10 +230,12 @@ fn serving_nodes(view: &View<'_>, service: &Stored<Service>) -> BTreeSet<String>
         let name = labels.and_then(|labels| labels.get(SERVICE_NAME));
         name.map(String::as_str) == Some(service.name())
     });
-    let ready = own.flat_map(|slice| &slice.endpoints).filter(|endpoint| {
-        let ready = endpoint.conditions.as_ref().and_then(|it| it.ready);
-        ready != Some(false)
-    });
+    let ready = own
+        .flat_map(|slice| slice.endpoints.iter().flatten())
+        .filter(|endpoint| {
+            let ready = endpoint.conditions.as_ref().and_then(|it| it.ready);
+            ready != Some(false)
+        });
     ready
         .filter_map(|endpoint| endpoint.node_name.clone())
         .collect()

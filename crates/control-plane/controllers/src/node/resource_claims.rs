@@ -87,7 +87,8 @@ fn create_claim(
         plan.warn(pod, "FailedResourceClaimCreation", message);
         return Ok(());
     };
-    let metadata = found.spec.metadata.clone().unwrap_or_default();
+    let wanted = found.spec.clone().unwrap_or_default();
+    let metadata = wanted.metadata.unwrap_or_default();
     let mut annotations = metadata.annotations.unwrap_or_default();
     annotations.insert(POD_CLAIM_ANNOTATION.into(), entry.name.clone());
     let claim = ResourceClaim {
@@ -99,7 +100,7 @@ fn create_claim(
             owner_references: Some(vec![controller_ref(pod)]),
             ..ObjectMeta::default()
         },
-        spec: found.spec.spec.clone(),
+        spec: Some(wanted.spec.unwrap_or_default()),
         status: None,
     };
     plan.create(&claim);

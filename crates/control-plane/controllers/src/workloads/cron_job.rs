@@ -41,9 +41,7 @@ impl Controller for CronJobController {
         let Some(cron) = view.get::<CronJob>(&key.namespace, &key.name)? else {
             return Ok(Plan::default());
         };
-        let Some(spec) = cron.spec.clone() else {
-            return Ok(Plan::default());
-        };
+        let spec = cron.spec.clone();
         let mut plan = Plan::default();
         let jobs = view.controlled::<Job>(cron.uid())?;
         let mut status = cron.status.clone().unwrap_or_default();

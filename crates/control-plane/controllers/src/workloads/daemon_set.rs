@@ -65,9 +65,7 @@ impl Controller for DaemonSetController {
         let Some(set) = view.get::<DaemonSet>(&key.namespace, &key.name)? else {
             return Ok(Plan::default());
         };
-        let Some(spec) = set.spec.clone() else {
-            return Ok(Plan::default());
-        };
+        let spec = set.spec.clone();
         let mut plan = Plan::default();
         if selector::is_empty(&spec.selector) {
             let message =

@@ -107,9 +107,7 @@ impl Controller for DeploymentController {
         let Some(deployment) = view.get::<Deployment>(&key.namespace, &key.name)? else {
             return Ok(Plan::default());
         };
-        let Some(spec) = deployment.spec.clone() else {
-            return Ok(Plan::default());
-        };
+        let spec = deployment.spec.clone();
         let mut plan = Plan::default();
         if selector::is_empty(&spec.selector) {
             let message =

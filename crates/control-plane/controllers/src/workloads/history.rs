@@ -60,8 +60,7 @@ pub fn patch_for(template: &PodTemplateSpec) -> Value {
 
 /// The template that a revision restores.
 pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Error> {
-    let data = revision.data.as_ref().map(|data| &data.0);
-    let template = data.and_then(|data| data.pointer("/spec/template"));
+    let template = revision.data.0.pointer("/spec/template");
     let mut template = template.cloned().unwrap_or_default();
     if let Some(fields) = template.as_object_mut() {
         fields.remove("$patch");
@@ -75,9 +74,7 @@ pub fn template_of(revision: &ControllerRevision) -> Result<PodTemplateSpec, Err
 /// Whether a revision contains this template. `resource` is the owner's, and is used to apply defaults to both sides: a
 /// template that was stored before a default existed must not be considered as new, because that would start a rollout.
 pub fn has_template(revision: &ControllerRevision, data: &Value, resource: &ResourceId) -> bool {
-    let Some(RawExtension(stored)) = &revision.data else {
-        return false;
-    };
+    let RawExtension(stored) = &revision.data;
     let template = |data: &Value| defaulted(&data["spec"]["template"], resource);
     stored == data || template(stored) == template(data)
 }
@@ -93,7 +90,7 @@ pub fn defaulted(template: &Value, resource: &ResourceId) -> Value {
 }
 
 pub fn next_number(revisions: &[Stored<ControllerRevision>]) -> i64 {
-    revisions.last().map_or(0, |last| last.revision) + 1
+    revisions.last().and_then(|last| last.revision).unwrap_or(0) + 1
 }
 
 /// Returns an unused name and hash for a revision, or the existing revision with the same template. Hash collisions are
@@ -111,7 +108,7 @@ pub fn find_name<O>(
         let taken = view.get::<ControllerRevision>(owner.namespace(), &name)?;
         match taken {
             None => return Ok(RevisionName::Free { name, hash }),
-            Some(it) if it.data.as_ref().is_some_and(|it| it.0 == *data) => {
+            Some(it) if it.data.0 == *data => {
                 return Ok(RevisionName::Same(it));
             }
             Some(_) => *collisions += 1,
@@ -150,8 +147,8 @@ where
             owner_references: Some(vec![controller_ref(owner)]),
             ..ObjectMeta::default()
         },
-        data: Some(RawExtension(data)),
-        revision: number,
+        data: RawExtension(data),
+        revision: Some(number),
     }
 }
 
@@ -171,7 +168,7 @@ mod tests {
         let data = patch_for(&template);
         assert_eq!(data["spec"]["template"]["$patch"], "replace");
         let revision = ControllerRevision {
-            data: Some(RawExtension(data.clone())),
+            data: RawExtension(data.clone()),
             ..ControllerRevision::default()
         };
         assert_eq!(template_of(&revision).unwrap(), template);

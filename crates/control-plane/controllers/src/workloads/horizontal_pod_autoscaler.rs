@@ -47,9 +47,7 @@ impl Controller for HorizontalPodAutoscalers {
         let Some(hpa) = view.get::<HorizontalPodAutoscaler>(&key.namespace, &key.name)? else {
             return Ok(plan);
         };
-        let Some(spec) = &hpa.spec else {
-            return Ok(plan);
-        };
+        let spec = &hpa.spec;
         if hpa.metadata.deletion_timestamp.is_some() {
             return Ok(plan);
         }
@@ -189,7 +187,7 @@ fn rescale(
             let message =
                 format!("the HPA controller was able to update the target scale to {replicas}");
             outcome.able_to_scale(true, "SucceededRescale", message);
-            if let Some(behavior) = hpa.spec.as_ref().and_then(|spec| spec.behavior.as_ref()) {
+            if let Some(behavior) = &hpa.spec.behavior {
                 let change = replicas - target.replicas;
                 outcome
                     .history

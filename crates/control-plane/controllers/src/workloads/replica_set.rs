@@ -12,7 +12,7 @@ pub struct ReplicaSetController;
 
 impl Replicated for ReplicaSet {
     fn desired(&self) -> Option<ReplicaSpec> {
-        let spec = self.spec.as_ref()?;
+        let spec = &self.spec;
         Some(ReplicaSpec {
             replicas: spec.replicas.unwrap_or(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),

@@ -1,13 +1,13 @@
 //! Maintains a number of interchangeable pods, with adoption and release by selector. Shared by ReplicaSets and
 //! ReplicationControllers, which differ only in their types.
 
-use kontiki_apimachinery::json;
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::{Metadata, Resource};
+use kontiki_apimachinery::json;
 use serde::de::DeserializeOwned;
 
 use crate::commit::REPLICA_FAILURE;
@@ -173,7 +173,7 @@ fn status<T: Replicated>(
         .filter(|pod| selects(&template, pod.metadata.labels.as_ref()));
     let mut stored: ReplicaSetStatus = json::decode(set.object.value().get("status"))?;
     if let Some(conditions) = &mut stored.conditions {
-        conditions.retain(|condition| condition.type_ != REPLICA_FAILURE);
+        conditions.retain(|condition| condition.type_.as_deref() != Some(REPLICA_FAILURE));
     }
     Ok(ReplicaSetStatus {
         replicas: active.len() as i32,

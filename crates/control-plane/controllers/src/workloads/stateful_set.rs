@@ -85,9 +85,7 @@ impl Controller for StatefulSetController {
         let Some(set) = view.get::<StatefulSet>(&key.namespace, &key.name)? else {
             return Ok(Plan::default());
         };
-        let Some(spec) = set.spec.clone() else {
-            return Ok(Plan::default());
-        };
+        let spec = set.spec.clone();
         if selector::is_empty(&spec.selector) {
             return Ok(Plan::default());
         }
@@ -128,7 +126,7 @@ fn claim_to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     };
     let sets = view.list_decodable::<StatefulSet>(Some(&object.key.namespace));
     let uses = |set: &&Stored<StatefulSet>| {
-        let templates = (set.spec.iter()).flat_map(|spec| spec.volume_claim_templates.iter());
+        let templates = set.spec.volume_claim_templates.iter();
         templates.flatten().any(|template| {
             let name = template.metadata.name.as_deref().unwrap_or_default();
             let prefix = rest.strip_suffix(set.name());

@@ -102,7 +102,7 @@ pub struct ClaimUpdate {
 
 impl Claim {
     fn new(object: Arc<ResourceClaim>) -> Self {
-        let devices = object.spec.devices.as_ref();
+        let devices = object.spec.as_ref().and_then(|it| it.devices.as_ref());
         let requests = devices.and_then(|it| it.requests.as_deref());
         Self {
             requests: requests.into_iter().flatten().map(alternatives).collect(),
@@ -193,7 +193,9 @@ impl Devices {
     /// Adds, replaces or (with `None`) removes a DeviceClass.
     pub fn set_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
         let class = class.map(|object| ParsedClass {
-            selectors: Selector::compile_all(object.spec.selectors.as_deref()),
+            selectors: Selector::compile_all(
+                object.spec.as_ref().and_then(|it| it.selectors.as_deref()),
+            ),
             object,
         });
         set_or_remove(&mut self.classes, name.to_owned(), class);

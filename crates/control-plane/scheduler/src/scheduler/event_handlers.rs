@@ -107,14 +107,12 @@ impl Scheduler {
             }
             resources::REPLICA_SETS => {
                 let owner = typed::<ReplicaSet>(object, exists)?;
-                let spec = owner.as_ref().and_then(|it| it.spec.as_ref());
-                let selector = spec.map(|spec| &spec.selector);
+                let selector = owner.as_ref().map(|it| &it.spec.selector);
                 self.owner_changed(Owner::ReplicaSet, namespace, name, selector);
             }
             resources::STATEFUL_SETS => {
                 let owner = typed::<StatefulSet>(object, exists)?;
-                let spec = owner.as_ref().and_then(|it| it.spec.as_ref());
-                let selector = spec.map(|spec| &spec.selector);
+                let selector = owner.as_ref().map(|it| &it.spec.selector);
                 self.owner_changed(Owner::StatefulSet, namespace, name, selector);
             }
             resources::POD_DISRUPTION_BUDGETS => {

@@ -39,6 +39,7 @@ pub fn mount_statuses(container: &Container, is_applied: bool) -> Option<Vec<Vol
             name: mount.name.clone(),
             read_only: is_read_only.then_some(true),
             recursive_read_only: is_read_only.then(|| mode.to_owned()),
+            volume_status: None,
         }
     };
     let mounts = container.volume_mounts.iter().flatten();

@@ -156,7 +156,7 @@ async fn tokens(
         let projection = ServiceAccountTokenProjection {
             audience: Some(request.audience.clone()),
             expiration_seconds: request.expiration_seconds,
-            path: String::new(),
+            ..ServiceAccountTokenProjection::default()
         };
         let fetched = volumes.tokens.fresh(&volumes.node, pod, &projection).await;
         let (token, expires_ms) = fetched.map_err(Error::FetchToken)?;

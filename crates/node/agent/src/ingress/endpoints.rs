@@ -74,7 +74,7 @@ fn endpoints(slices: &[&EndpointSlice], port: &ServicePort) -> Endpoints {
         let Some(number) = number.and_then(|number| u16::try_from(number).ok()) else {
             continue;
         };
-        for endpoint in &slice.endpoints {
+        for endpoint in slice.endpoints.iter().flatten() {
             let conditions = endpoint.conditions.clone().unwrap_or_default();
             let addresses = endpoint
                 .addresses

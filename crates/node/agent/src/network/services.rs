@@ -239,7 +239,7 @@ fn compact<A: Address>(slice: &EndpointSlice, topology: &Topology) -> Slice<A> {
         Some((name, protocol(port.protocol.as_deref())?, number))
     });
     let mut endpoints = Vec::new();
-    for endpoint in &slice.endpoints {
+    for endpoint in slice.endpoints.iter().flatten() {
         let conditions = endpoint.conditions.clone().unwrap_or_default();
         // An absent `ready` means true, and an absent `serving` defaults to `ready`.
         let ready = conditions.ready != Some(false);

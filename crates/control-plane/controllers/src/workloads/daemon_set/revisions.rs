@@ -42,7 +42,7 @@ pub fn choose(
     collision_count: &mut Option<i32>,
     plan: &mut Plan,
 ) -> Result<Revisions, Error> {
-    let template = set.spec.clone().unwrap_or_default().template;
+    let template = set.spec.template.clone();
     let data = history::patch_for(&template);
     let is_current =
         |it: &Stored<ControllerRevision>| history::has_template(it, &data, DAEMON_SETS);
@@ -51,7 +51,7 @@ pub fn choose(
     if let Some((last, duplicates)) = current.split_last() {
         let (hash, duplicates) = (hash_of(last), duplicates.to_vec());
         plan.edit(&last.object, |value| {
-            if last.revision < number {
+            if last.revision.unwrap_or(0) < number {
                 value["revision"] = json!(number);
             }
             value["metadata"]["labels"][HASH_LABEL] = json!(hash);

@@ -55,11 +55,7 @@ impl WorkingSet {
 
     /// `spec.replicas`.
     pub fn replicas(&self) -> i32 {
-        self.set
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.replicas)
-            .unwrap_or(0)
+        self.set.spec.replicas.unwrap_or(0)
     }
 
     /// `status.availableReplicas`.
@@ -120,12 +116,7 @@ impl WorkingSet {
     }
 
     fn template(&self) -> Value {
-        let template = self
-            .set
-            .spec
-            .as_ref()
-            .and_then(|spec| spec.template.as_ref());
-        without_hash(template.cloned().unwrap_or_default())
+        without_hash(self.set.spec.template.clone().unwrap_or_default())
     }
 
     /// Whether history cleanup may remove it.
@@ -168,10 +159,8 @@ impl WorkingSet {
                 if let Some(annotations) = annotations {
                     value["metadata"]["annotations"] = json!(annotations);
                 }
-                if let Some(spec) = spec {
-                    value["spec"]["replicas"] = json!(spec.replicas);
-                    set_min_ready_seconds(&mut value["spec"], spec.min_ready_seconds);
-                }
+                value["spec"]["replicas"] = json!(spec.replicas);
+                set_min_ready_seconds(&mut value["spec"], spec.min_ready_seconds);
             }),
         }
     }
@@ -223,9 +212,7 @@ impl Reconciler<'_> {
         let revision = self.old.iter().map(WorkingSet::revision).max().unwrap_or(0) + 1;
         if let Some(mut set) = self.new.take() {
             self.annotate_new(&mut set, revision, true);
-            if let Some(spec) = &mut set.set.spec {
-                spec.min_ready_seconds = self.spec.min_ready_seconds;
-            }
+            set.set.spec.min_ready_seconds = self.spec.min_ready_seconds;
             self.revision = set.annotation(REVISION).map(str::to_owned);
             let message = format!("Found new replica set \"{}\"", set.name());
             self.progressing_if_unknown("FoundNewReplicaSet", message);
@@ -273,12 +260,12 @@ impl Reconciler<'_> {
                 owner_references: Some(vec![controller_ref(&self.deployment)]),
                 ..ObjectMeta::default()
             },
-            spec: Some(ReplicaSetSpec {
+            spec: ReplicaSetSpec {
                 replicas: Some(0),
                 min_ready_seconds: self.spec.min_ready_seconds,
                 selector,
                 template: Some(template),
-            }),
+            },
             status: None,
         };
         let mut set = WorkingSet {
@@ -287,9 +274,7 @@ impl Reconciler<'_> {
             deleted: false,
         };
         let replicas = self.new_set_size(&set);
-        if let Some(spec) = &mut set.set.spec {
-            spec.replicas = Some(replicas);
-        }
+        set.set.spec.replicas = Some(replicas);
         self.annotate_new(&mut set, revision, false);
         self.revision = set.annotation(REVISION).map(str::to_owned);
         let message = format!("Created new replica set \"{name}\"");
@@ -349,9 +334,7 @@ impl Reconciler<'_> {
         if before == replicas {
             return false;
         }
-        if let Some(spec) = &mut set.set.spec {
-            spec.replicas = Some(replicas);
-        }
+        set.set.spec.replicas = Some(replicas);
         let name = set.name().to_owned();
         self.scaled_event(&name, before, replicas);
         true

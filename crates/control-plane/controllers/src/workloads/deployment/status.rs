@@ -1,6 +1,7 @@
 //! The status of a Deployment: counters, the conditions Available, Progressing and ReplicaFailure, and the progress deadline.
 
 use k8s_openapi::api::apps::v1::{DeploymentCondition, DeploymentStatus};
+use kontiki_apimachinery::field_path::OrEmpty;
 
 use super::Reconciler;
 use super::replica_sets::WorkingSet;
@@ -15,18 +16,18 @@ fn find<'a>(status: &'a DeploymentStatus, type_: &str) -> Option<&'a DeploymentC
         .conditions
         .iter()
         .flatten()
-        .find(|condition| condition.type_ == type_)
+        .find(|condition| condition.type_.or_empty() == type_)
 }
 
 fn remove(status: &mut DeploymentStatus, type_: &str) {
     if let Some(conditions) = &mut status.conditions {
-        conditions.retain(|condition| condition.type_ != type_);
+        conditions.retain(|condition| condition.type_.or_empty() != type_);
     }
 }
 
 /// Sets a condition, unless its status and reason are unchanged.
 fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
-    if let Some(current) = find(status, &condition.type_) {
+    if let Some(current) = find(status, condition.type_.or_empty()) {
         if current.status == condition.status && current.reason == condition.reason {
             return;
         }
@@ -34,7 +35,7 @@ fn set(status: &mut DeploymentStatus, mut condition: DeploymentCondition) {
             condition.last_transition_time = current.last_transition_time.clone();
         }
     }
-    remove(status, &condition.type_);
+    remove(status, condition.type_.or_empty());
     status.conditions.get_or_insert_default().push(condition);
 }
 
@@ -51,8 +52,8 @@ impl Reconciler<'_> {
         message: String,
     ) -> DeploymentCondition {
         DeploymentCondition {
-            type_: type_.into(),
-            status: status.into(),
+            type_: Some(type_.into()),
+            status: Some(status.into()),
             reason: Some(reason.into()),
             message: Some(message),
             last_update_time: Some(self.view.now()),
@@ -213,7 +214,7 @@ impl Reconciler<'_> {
         } else if self.made_progress(status) {
             let message = format!("{subject} is progressing.");
             let mut condition = self.condition("Progressing", "True", "ReplicaSetUpdated", message);
-            if let Some(current) = current.filter(|current| current.status == "True") {
+            if let Some(current) = current.filter(|current| current.status.or_empty() == "True") {
                 condition.last_transition_time = current.last_transition_time.clone();
             }
             remove(status, "Progressing");
@@ -233,7 +234,7 @@ impl Reconciler<'_> {
             let conditions = set.set.status.as_ref()?.conditions.as_ref()?;
             conditions
                 .iter()
-                .find(|condition| condition.type_ == "ReplicaFailure")
+                .find(|condition| condition.type_.or_empty() == "ReplicaFailure")
         });
         match failure {
             Some(failure) => set(

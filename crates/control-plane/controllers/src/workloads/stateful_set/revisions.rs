@@ -42,7 +42,7 @@ pub fn choose(
 ) -> Result<Revisions, Error> {
     let status = set.status.clone().unwrap_or_default();
     let mut collisions = status.collision_count.unwrap_or(0);
-    let spec = set.spec.clone().unwrap_or_default();
+    let spec = &set.spec;
     let data = history::patch_for(&spec.template);
     let same = |it: &Stored<ControllerRevision>| history::has_template(it, &data, STATEFUL_SETS);
     let number = history::next_number(revisions);

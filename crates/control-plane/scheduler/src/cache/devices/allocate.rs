@@ -223,7 +223,8 @@ impl<'a> Search<'a> {
     /// Whether a device satisfies the claim's `matchAttribute` constraints, given the devices selected so far.
     fn satisfies_constraints(&self, new: Selection) -> bool {
         let (claim, _) = self.requests[new.request];
-        let devices = self.claims[claim].object.spec.devices.as_ref();
+        let spec = self.claims[claim].object.spec.as_ref();
+        let devices = spec.and_then(|it| it.devices.as_ref());
         for constraint in devices.iter().flat_map(|it| &it.constraints).flatten() {
             let Some(attribute) = &constraint.match_attribute else {
                 return false; // an unknown kind of constraint
@@ -299,14 +300,19 @@ impl<'a> Search<'a> {
         let mut config = Vec::new();
         for (name, requests) in by_class {
             let class = self.devices.classes.get(name);
-            let class_configs = class.iter().flat_map(|it| &it.object.spec.config).flatten();
+            let class_configs = class
+                .iter()
+                .flat_map(|it| &it.object.spec)
+                .flat_map(|spec| &spec.config)
+                .flatten();
             config.extend(class_configs.map(|found| DeviceAllocationConfiguration {
                 source: "FromClass".to_owned(),
                 requests: listed(requests.iter().map(|it| (*it).to_owned()).collect()),
                 opaque: found.opaque.clone(),
             }));
         }
-        let devices = self.claims[claim].object.spec.devices.as_ref();
+        let spec = self.claims[claim].object.spec.as_ref();
+        let devices = spec.and_then(|it| it.devices.as_ref());
         for found in devices.iter().flat_map(|it| &it.config).flatten() {
             let requests = found.requests.clone().unwrap_or_default();
             if requests.is_empty() || names.iter().any(|name| lists_request(&requests, name)) {
