@@ -90,10 +90,7 @@ pub fn pods(
 pub fn autoscalers_of(view: &View<'_>, namespace: &str, pods: &[Stored<Pod>]) -> Vec<String> {
     let mut found = Vec::new();
     for hpa in view.list_decodable::<HorizontalPodAutoscaler>(Some(namespace)) {
-        let target = hpa
-            .spec
-            .as_ref()
-            .and_then(|spec| resolve(view, namespace, spec).ok());
+        let target = resolve(view, namespace, &hpa.spec).ok();
         let selector = target.filter(|target| !target.selector.is_empty());
         let selector = selector.and_then(|target| LabelSelector::parse(&target.selector).ok());
         let selects = |selector: LabelSelector| {

@@ -69,7 +69,7 @@ pub fn choose(
     };
     let update = Revision {
         name,
-        template: spec.template,
+        template: spec.template.clone(),
     };
     let current = status.current_revision.as_deref().unwrap_or_default();
     let current = match revisions.iter().find(|it| it.name() == current) {
