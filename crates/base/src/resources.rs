@@ -161,6 +161,8 @@ known_resources! {
     CRON_JOBS = "cronjobs.batch";
     JOBS = "jobs.batch";
     CERTIFICATE_SIGNING_REQUESTS = "certificatesigningrequests.certificates.k8s.io";
+    CLUSTER_TRUST_BUNDLES = "clustertrustbundles.certificates.k8s.io";
+    POD_CERTIFICATE_REQUESTS = "podcertificaterequests.certificates.k8s.io";
     LEASES = "leases.coordination.k8s.io";
     ENDPOINT_SLICES = "endpointslices.discovery.k8s.io";
     FLOW_SCHEMAS = "flowschemas.flowcontrol.apiserver.k8s.io";
@@ -181,6 +183,7 @@ known_resources! {
     ROLE_BINDINGS = "rolebindings.rbac.authorization.k8s.io";
     ROLES = "roles.rbac.authorization.k8s.io";
     DEVICE_CLASSES = "deviceclasses.resource.k8s.io";
+    DEVICE_TAINT_RULES = "devicetaintrules.resource.k8s.io";
     RESOURCE_CLAIMS = "resourceclaims.resource.k8s.io";
     RESOURCE_CLAIM_TEMPLATES = "resourceclaimtemplates.resource.k8s.io";
     RESOURCE_SLICES = "resourceslices.resource.k8s.io";
@@ -189,6 +192,7 @@ known_resources! {
     CSI_NODES = "csinodes.storage.k8s.io";
     CSI_STORAGE_CAPACITIES = "csistoragecapacities.storage.k8s.io";
     STORAGE_CLASSES = "storageclasses.storage.k8s.io";
+    STORAGE_VERSION_MIGRATIONS = "storageversionmigrations.storagemigration.k8s.io";
     VOLUME_ATTACHMENTS = "volumeattachments.storage.k8s.io";
     VOLUME_ATTRIBUTES_CLASSES = "volumeattributesclasses.storage.k8s.io";
     /// Claims of cluster IPs, one for each address that a Service holds. Like node ports, they are not served by the API.

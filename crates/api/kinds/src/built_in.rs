@@ -12,8 +12,9 @@ use crate::admissionregistration::{
 };
 use crate::apps::{controller_revision, daemon_set, deployment, replica_set, stateful_set};
 use crate::auth::{
-    certificate_signing_request, local_subject_access_review, self_subject_access_review,
-    self_subject_review, self_subject_rules_review, subject_access_review, token_review,
+    certificate_signing_request, cluster_trust_bundle, local_subject_access_review,
+    pod_certificate_request, self_subject_access_review, self_subject_review,
+    self_subject_rules_review, subject_access_review, token_review,
 };
 use crate::autoscaling::horizontal_pod_autoscaler;
 use crate::batch::{cron_job, job};
@@ -25,15 +26,17 @@ use crate::core::{
 };
 use crate::extensions::{api_service, custom_resource_definition};
 use crate::flow_control::{flow_schema, priority_level_configuration};
-use crate::metrics::{node_metrics, pod_metrics};
+use crate::metrics::{self, node_metrics, pod_metrics};
 use crate::networking::{
     endpoint_slice, ingress, ingress_class, ip_address, network_policy, service_cidr,
 };
 use crate::rbac::{cluster_role, cluster_role_binding, role, role_binding};
-use crate::resource::{device_class, resource_claim, resource_claim_template, resource_slice};
+use crate::resource::{
+    device_class, device_taint_rule, resource_claim, resource_claim_template, resource_slice,
+};
 use crate::storage::{
-    csi_driver, csi_node, csi_storage_capacity, storage_class, volume_attachment,
-    volume_attributes_class,
+    csi_driver, csi_node, csi_storage_capacity, storage_class, storage_version_migration,
+    volume_attachment, volume_attributes_class,
 };
 
 /// All kinds in all served versions, in discovery order: groups as upstream lists them, each with its preferred version first.
@@ -73,6 +76,8 @@ pub static KINDS: &[&Kind] = &[
     &cron_job::KIND,
     &job::KIND,
     &certificate_signing_request::KIND,
+    &cluster_trust_bundle::KIND,
+    &pod_certificate_request::KIND,
     &ingress::KIND,
     &ingress_class::KIND,
     &ip_address::KIND,
@@ -99,13 +104,17 @@ pub static KINDS: &[&Kind] = &[
     &runtime_class::KIND,
     &endpoint_slice::KIND,
     &device_class::KIND,
+    &device_taint_rule::KIND,
     &resource_claim::KIND,
     &resource_claim_template::KIND,
     &resource_slice::KIND,
     &flow_schema::KIND,
     &priority_level_configuration::KIND,
+    &storage_version_migration::KIND,
     &node_metrics::KIND,
     &pod_metrics::KIND,
+    &metrics::v1beta1::NODE_METRICS,
+    &metrics::v1beta1::POD_METRICS,
 ];
 
 /// The storage version of each stored kind.

@@ -345,6 +345,7 @@ mod tests {
             "discovery.k8s.io",
             "resource.k8s.io",
             "flowcontrol.apiserver.k8s.io",
+            "storagemigration.k8s.io",
             // Upstream serves this group through metrics-server.
             "metrics.k8s.io",
         ];

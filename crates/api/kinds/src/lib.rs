@@ -16,6 +16,7 @@ pub mod built_in;
 pub mod cluster;
 pub mod core;
 mod deprecated_labels;
+mod disabled;
 pub mod discovery;
 pub mod extensions;
 pub mod flow_control;
@@ -33,6 +34,7 @@ pub(crate) mod testing;
 mod tests;
 
 mod validation;
+pub mod version;
 
 pub use built_in::{KINDS, by_gvk, by_path, by_resource};
 pub use served::Kinds;

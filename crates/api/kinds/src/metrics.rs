@@ -2,3 +2,4 @@
 
 pub mod node_metrics;
 pub mod pod_metrics;
+pub mod v1beta1;

@@ -14,8 +14,7 @@ mod paths;
 mod schemas;
 mod values;
 
-/// The Kubernetes version that the documents report.
-pub const VERSION: &str = "v1.35.0";
+pub use crate::version::VERSION;
 
 /// The document of one group version. It has no paths if the version is not served.
 pub fn openapi_v3(kinds: &Kinds, group: &str, version: &str) -> Value {

@@ -16,6 +16,7 @@ pub(crate) mod volumes;
 pub(crate) mod warnings;
 pub(crate) mod workload;
 
+mod certificates;
 mod containers;
 mod env;
 mod mounts;

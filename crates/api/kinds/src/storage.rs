@@ -4,5 +4,6 @@ pub mod csi_driver;
 pub mod csi_node;
 pub mod csi_storage_capacity;
 pub mod storage_class;
+pub mod storage_version_migration;
 pub mod volume_attachment;
 pub mod volume_attributes_class;

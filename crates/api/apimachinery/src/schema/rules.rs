@@ -173,6 +173,7 @@ static RULES: &[(&str, &[Row])] = &[
         ("MutatingWebhook", "matchConditions", map(&["name"], "name")),
     ]),
     ("io.k8s.api.certificates.v1", &[
+        ("PodCertificateRequestStatus", "conditions", map(&["type"], "type")),
         ("CertificateSigningRequestStatus", "conditions", map_only(&["type"])),
     ]),
     ("io.k8s.api.flowcontrol.v1", &[
@@ -194,6 +195,7 @@ static RULES: &[(&str, &[Row])] = &[
     ("io.k8s.api.resource.v1", &[
         ("ResourceClaimStatus", "reservedFor", map(&["uid"], "uid")),
         ("ResourceClaimStatus", "devices", map_only(&["driver", "device", "pool", "shareID"])),
+        ("DeviceTaintRuleStatus", "conditions", map(&["type"], "type")),
         ("DeviceCounterConsumption", "compatibilityGroups", SET),
         ("DeviceRequestAllocationResult", "skipNodeOperations", SET),
         ("ResourceSliceSpec", "skipNodeOperations", SET),
@@ -203,6 +205,9 @@ static RULES: &[(&str, &[Row])] = &[
         ("CSIDriverSpec", "volumeLifecycleModes", SET),
         ("CSINodeStatus", "storageHealth", map(&["name"], "name")),
         ("CSINodeSpec", "drivers", map(&["name"], "name")),
+    ]),
+    ("io.k8s.api.storagemigration.v1", &[
+        ("StorageVersionMigrationStatus", "conditions", map(&["type"], "type")),
     ]),
     ("io.k8s.apimachinery.pkg.apis.meta.v1", &[
         ("ObjectMeta", "ownerReferences", map(&["uid"], "uid")),

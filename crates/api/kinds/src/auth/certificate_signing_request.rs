@@ -15,6 +15,7 @@ use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
+pub(crate) use validate::validate_signer_name;
 
 /// The signer of client certificates for the API server.
 pub const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";

@@ -74,6 +74,7 @@ fn default(object: &mut Value) {
     ensure_object(template, "metadata");
     let job_spec = ensure_object(template, "spec");
     job::default_pod_failure_policy(job_spec);
+    crate::disabled::remove(job_spec, &["scheduling"]);
     defaults::template(ensure_object(job_spec, "template"));
 }
 

@@ -116,6 +116,7 @@ fn default(job: &mut Value) {
         metadata.insert("labels".to_owned(), labels);
     }
     defaults::workload_template(job);
+    crate::disabled::remove_from(job, &["spec", "scheduling"]);
 }
 
 /// Defaults the `status` of each `onPodConditions` pattern to `True`.

@@ -62,6 +62,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 });
 
 fn default(object: &mut Value) {
+    crate::disabled::remove_from(object, &["spec", "podPreemptionPolicy"]);
     if let Some(Value::Object(spec)) = object.get_mut("spec") {
         let first = spec.get("podCIDRs").and_then(|list| list.get(0)).cloned();
         match (spec.get("podCIDR").cloned(), first) {

@@ -33,6 +33,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         admit,
         prepare_create,
         prepare_update: |new, old| sync_data_sources(new, Some(old)),
+        prepare_status: |new, _| crate::disabled::remove_from(new, &["status", "healthStatus"]),
         validate: validate::validate,
         validate_status: validate::validate_status,
         warnings,

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 /// The resource usage of a node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1beta1.NodeMetrics")]
+#[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1.NodeMetrics")]
 pub struct NodeMetrics {
     /// The API group and version of this object.
     #[schemars(with = "String")]
@@ -33,10 +33,10 @@ pub struct NodeMetrics {
 }
 
 impl Resource for NodeMetrics {
-    const API_VERSION: &'static str = "metrics.k8s.io/v1beta1";
+    const API_VERSION: &'static str = "metrics.k8s.io/v1";
     const GROUP: &'static str = "metrics.k8s.io";
     const KIND: &'static str = "NodeMetrics";
-    const VERSION: &'static str = "v1beta1";
+    const VERSION: &'static str = "v1";
     const URL_PATH_SEGMENT: &'static str = "nodes";
     type Scope = ClusterResourceScope;
 }
@@ -45,6 +45,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     namespaced: false,
     singular: "nodemetrics",
     is_virtual: true,
+    other_versions: &[&super::v1beta1::NODE_METRICS],
     ..BuiltIn::new::<NodeMetrics>()
 });
 

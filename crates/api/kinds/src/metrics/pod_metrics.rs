@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// The resource usage of a pod.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
-#[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1beta1.PodMetrics")]
+#[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1.PodMetrics")]
 pub struct PodMetrics {
     /// The API group and version of this object.
     #[schemars(with = "String")]
@@ -34,7 +34,7 @@ pub struct PodMetrics {
 
 /// The resource usage of a container.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1beta1.ContainerMetrics")]
+#[schemars(rename = "io.k8s.metrics.pkg.apis.metrics.v1.ContainerMetrics")]
 pub struct ContainerMetrics {
     /// The name of the container.
     pub name: String,
@@ -43,10 +43,10 @@ pub struct ContainerMetrics {
 }
 
 impl Resource for PodMetrics {
-    const API_VERSION: &'static str = "metrics.k8s.io/v1beta1";
+    const API_VERSION: &'static str = "metrics.k8s.io/v1";
     const GROUP: &'static str = "metrics.k8s.io";
     const KIND: &'static str = "PodMetrics";
-    const VERSION: &'static str = "v1beta1";
+    const VERSION: &'static str = "v1";
     const URL_PATH_SEGMENT: &'static str = "pods";
     type Scope = NamespaceResourceScope;
 }
@@ -54,5 +54,6 @@ impl Resource for PodMetrics {
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "podmetrics",
     is_virtual: true,
+    other_versions: &[&super::v1beta1::POD_METRICS],
     ..BuiltIn::new::<PodMetrics>()
 });

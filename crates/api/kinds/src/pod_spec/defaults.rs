@@ -10,6 +10,7 @@ use kontiki_apimachinery::pod::image::pull_policy;
 use serde_json::{Map, Value, json};
 
 use super::default_volumes;
+use crate::disabled;
 
 pub const CONTAINER_LISTS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
 
@@ -20,8 +21,10 @@ pub fn pod_spec(spec: &mut Fields) {
     default_if_null(spec, "securityContext", json!({}));
     default_if_null(spec, "terminationGracePeriodSeconds", 30);
     mirror_service_account(spec);
+    disabled::drop_from_pod_spec(spec);
     for volume in items_mut(spec, "volumes") {
         default_volumes::default_volume(volume);
+        disabled::drop_from_volume(volume);
     }
     for list in CONTAINER_LISTS {
         items_mut(spec, list).for_each(default_container);
@@ -57,6 +60,7 @@ fn mirror_service_account(spec: &mut Fields) {
 }
 
 fn default_container(container: &mut Fields) {
+    disabled::drop_from_container(container);
     if is_unset(container, "imagePullPolicy") {
         let image = container
             .get("image")

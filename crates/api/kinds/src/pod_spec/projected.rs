@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{ProjectedVolumeSource, VolumeProjection};
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 
+use super::certificates;
 use super::volumes::{validate_downward_file, validate_items, validate_mode};
 
 pub fn validate(errors: &mut Errors, field_path: &Path<'_>, projected: &ProjectedVolumeSource) {
@@ -49,6 +50,7 @@ fn paths(source: &VolumeProjection) -> Vec<(&str, &str)> {
         let items = downward.items.or_empty().iter();
         paths.extend(items.map(|item| (item.path.as_str(), item.path.as_str())));
     }
+    paths.extend(certificates::paths(source).map(|path| (path, path)));
     paths
 }
 
@@ -99,6 +101,7 @@ fn validate_projection(
             names::validate_local_nonreserved_path(errors, path_path, &token.path);
         }
     }
+    certificates::validate(errors, path, source);
     if source_type_count(source) > 1 {
         let detail = "may not specify more than 1 volume type per source";
         errors.forbidden(*path, detail);

@@ -3,7 +3,7 @@
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceClassSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty};
-use kontiki_apimachinery::json::{child_mut, object_mut, semantic_eq};
+use kontiki_apimachinery::json::semantic_eq;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
@@ -19,19 +19,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     has_generation: true,
     returns_deleted: true,
     hooks: Hooks {
-        prepare_create: drop_disabled,
-        prepare_update: |new, _| drop_disabled(new),
         validate,
         ..Hooks::NONE
     },
     ..BuiltIn::new::<DeviceClass>()
 });
-
-fn drop_disabled(class: &mut Value) {
-    if let Some(spec) = child_mut(object_mut(class), "spec") {
-        spec.remove("extendedResourceName");
-    }
-}
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
@@ -47,6 +39,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             &SPEC.child("selectors"),
             spec.selectors.or_empty(),
         );
+    }
+    if let Some(name) = &spec.extended_resource_name {
+        super::extended::validate_name(&mut errors, SPEC.child("extendedResourceName"), name);
     }
     let is_stored = is_unchanged("config");
     let list_path = SPEC.child("config");
@@ -90,11 +85,9 @@ mod tests {
             ("/spec/config/0/opaque/driver", json!(""), "spec.config[0].opaque.driver: Required value"),
             ("/spec/config/0/opaque/parameters", json!([1]),
              "spec.config[0].opaque.parameters: Invalid value: \"<value omitted>\": must be a valid JSON object"),
+            ("/spec/extendedResourceName", json!("gpu"),
+             "spec.extendedResourceName: Invalid value: \"gpu\": must be a valid extended resource name"),
         ]);
-        assert_eq!(
-            created(&KIND, &class)["spec"].get("extendedResourceName"),
-            None
-        );
     }
 
     #[test]

@@ -48,6 +48,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         },
         validate,
         validate_status,
+        warnings: |new, _| claim::warnings(new, "/spec"),
         row,
         ..Hooks::NONE
     },
@@ -157,7 +158,8 @@ mod tests {
     #[test]
     fn claim_is_defaulted_and_disabled_fields_are_dropped() {
         let mut claim = claim();
-        claim["spec"]["devices"]["requests"][0]["exactly"]["tolerations"] = json!([{"key": "a"}]);
+        claim["spec"]["devices"]["requests"][0]["exactly"]["capacity"] =
+            json!({"requests": {"a": "1"}});
         let claim = created(&KIND, &claim);
         assert_eq!(
             claim["spec"]["devices"]["requests"][0]["exactly"],

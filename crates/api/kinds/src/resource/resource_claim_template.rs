@@ -25,6 +25,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         prepare_create: |template| with_claim(template, claim::drop_disabled),
         prepare_update: |new, _| with_claim(new, claim::drop_disabled),
         validate,
+        warnings: |new, _| claim::warnings(new, "/spec/spec"),
         ..Hooks::NONE
     },
     ..BuiltIn::new::<ResourceClaimTemplate>()

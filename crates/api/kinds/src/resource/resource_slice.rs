@@ -8,15 +8,29 @@ use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
 use kontiki_apimachinery::json::{child_mut, items_mut, object_mut, text};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::validate_csi_driver_name;
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
+use crate::disabled;
 use crate::pod_spec::placement;
 use crate::resource::common::device;
 use crate::resource::common::names::{check_len, validate_pool_name};
+use crate::resource::taints;
 use crate::validation::{SPEC, decode_new, decode_old};
 
 const MAX_DEVICES: usize = 128;
+const MAX_DEVICES_WITH_TAINTS: usize = 64;
+
+/// The fields that use a beta feature which is dropped.
+const BETA_FIELDS: &[&[&str]] = &[
+    &["sharedCounters"],
+    &["perDeviceNodeSelection"],
+    &["devices", "*", "consumesCounters"],
+    &["devices", "*", "allowMultipleAllocations"],
+    &["devices", "*", "bindsToNode"],
+    &["devices", "*", "bindingConditions"],
+];
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "resourceslice",
@@ -38,9 +52,11 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     has_generation: true,
     returns_deleted: true,
     hooks: Hooks {
+        admit: set_times_added,
         prepare_create: drop_disabled,
         prepare_update: |new, _| drop_disabled(new),
         validate,
+        warnings: |new, _| disabled::warnings(new, "/spec", BETA_FIELDS),
         row,
         fields: |slice| {
             vec![
@@ -53,8 +69,23 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<ResourceSlice>()
 });
 
+fn set_times_added(
+    slice: &mut Value,
+    _: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
+    let spec = child_mut(object_mut(slice), "spec").into_iter();
+    for device in spec.flat_map(|spec| items_mut(spec, "devices")) {
+        items_mut(device, "taints")
+            .for_each(|taint| taints::default_time_added(taint, admission.now));
+    }
+    Ok(())
+}
+
 fn drop_disabled(slice: &mut Value) {
     if let Some(spec) = child_mut(object_mut(slice), "spec") {
+        spec.remove("partitionTypeAttribute");
+        spec.remove("skipNodeOperations");
         spec.remove("sharedCounters");
         spec.remove("perDeviceNodeSelection");
         items_mut(spec, "devices").for_each(device::drop_disabled);
@@ -86,7 +117,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     validate_node_selection(&mut errors, &spec);
     let list_path = SPEC.child("devices");
     let devices = spec.devices.or_empty();
-    if check_len(&mut errors, list_path, devices.len(), MAX_DEVICES) {
+    let has_taints = devices.iter().any(|it| !it.taints.or_empty().is_empty());
+    let max = if has_taints {
+        MAX_DEVICES_WITH_TAINTS
+    } else {
+        MAX_DEVICES
+    };
+    if check_len(&mut errors, list_path, devices.len(), max) {
         let mut seen = BTreeSet::new();
         for (i, item) in devices.iter().enumerate() {
             device::validate(&mut errors, &list_path.index(i), item);

@@ -148,6 +148,10 @@ fn validate_token_requests(errors: &mut Errors, spec: &CSIDriverSpec) {
             _ => {}
         }
     }
+    if spec.prevent_pod_scheduling_if_missing == Some(true) {
+        let path = SPEC.child("preventPodSchedulingIfMissing");
+        errors.forbidden(path, "Kontiki does not support this beta feature");
+    }
     if let Some(in_secrets) = spec.service_account_token_in_secrets
         && requests.is_empty()
     {

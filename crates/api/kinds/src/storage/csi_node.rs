@@ -30,6 +30,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     unconditional_update: false,
     returns_deleted: true,
     hooks: Hooks {
+        default: |node| crate::disabled::remove_from(node, &["status"]),
         validate,
         row,
         ..Hooks::NONE

@@ -148,7 +148,7 @@ fn validate_usages(errors: &mut Errors, new: &Value, old: Option<&Value>) {
 }
 
 /// A signer name has the form `domain/path`, both made of DNS labels.
-fn validate_signer_name(errors: &mut Errors, field_path: Path<'_>, name: &str) {
+pub(crate) fn validate_signer_name(errors: &mut Errors, field_path: Path<'_>, name: &str) {
     const MAX_BYTES: usize = 253 + 1 + 253 + 63 + 1;
     if name.is_empty() {
         return errors.required(field_path, "");

@@ -100,6 +100,7 @@ pub(super) fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
         return errors.0;
     }
     validate_no_resources_removed(&mut errors, &new_spec, &old_spec);
+    validate_init_containers_keep_running(&mut errors, &new_spec, &old_spec);
     validate_only_cpu_and_memory_changed(&mut errors, new, old);
     errors.0
 }
@@ -156,7 +157,6 @@ fn validate_no_resources_removed(errors: &mut Errors, new: &PodSpec, old: &PodSp
     let regular = new.containers.iter().zip(&old.containers);
     let init = init
         .enumerate()
-        .filter(|(_, (_, old))| is_sidecar(old))
         .map(|(i, pair)| ("initContainers", i, pair));
     let regular = regular.enumerate().map(|(i, pair)| ("containers", i, pair));
     for (name, i, (new, old)) in init.chain(regular) {
@@ -176,6 +176,20 @@ fn validate_no_resources_removed(errors: &mut Errors, new: &PodSpec, old: &PodSp
     }
 }
 
+/// An init container that runs to its end must not be stopped for a resize: that would count as a failure.
+fn validate_init_containers_keep_running(errors: &mut Errors, new: &PodSpec, old: &PodSpec) {
+    let list_path = SPEC.child("initContainers");
+    let pairs = list_path.items(new.init_containers.or_empty());
+    for ((path, new), old) in pairs.zip(old.init_containers.or_empty()) {
+        let mut policies = new.resize_policy.or_empty().iter();
+        let restarts = policies.any(|policy| policy.restart_policy == "RestartContainer");
+        if restarts && !is_sidecar(new) && new.resources != old.resources {
+            let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
+            errors.forbidden(path.child("resources"), detail);
+        }
+    }
+}
+
 type ResourceList<'a> = Option<&'a BTreeMap<String, Quantity>>;
 
 fn removes(new: ResourceList<'_>, old: ResourceList<'_>) -> bool {
@@ -183,7 +197,7 @@ fn removes(new: ResourceList<'_>, old: ResourceList<'_>) -> bool {
     names.any(|name| new.is_none_or(|new| !new.contains_key(name)))
 }
 
-/// Only CPU and memory may change, and only in regular containers and sidecars.
+/// Only CPU and memory may change.
 fn validate_only_cpu_and_memory_changed(errors: &mut Errors, new: &Value, old: &Value) {
     let previous_error_count = errors.0.len();
     let mut munged = new["spec"].clone();
@@ -195,11 +209,9 @@ fn validate_only_cpu_and_memory_changed(errors: &mut Errors, new: &Value, old: &
             let detail = match (name, is_sidecar) {
                 ("containers", _) => "only cpu and memory resources are mutable",
                 (_, true) => "only cpu and memory resources for sidecar containers are mutable",
-                (_, false) => "resources for non-sidecar init containers are immutable",
+                (_, false) => "only cpu and memory resources for init containers are mutable",
             };
-            if name == "containers" || is_sidecar {
-                restore(current, previous);
-            }
+            restore(current, previous);
             if !semantic_eq(current, previous) {
                 errors.forbidden(SPEC, detail);
             }

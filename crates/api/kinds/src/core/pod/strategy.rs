@@ -61,6 +61,7 @@ pub fn prepare_create(pod: &mut Value) {
 
 /// Keeps the QoS class if a status update omits it, and syncs `podIP` with `podIPs`.
 pub fn prepare_status(new: &mut Value, old: &Value) {
+    crate::disabled::drop_from_pod_status(new);
     sync_pod_ips(new);
     let class = find(old, "/status/qosClass").cloned().unwrap_or_default();
     let status = ensure_object(object_mut(new), "status");

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::resource::v1::{
-    DeviceClaim, DeviceConstraint, DeviceRequest, DeviceSelector,
+    DeviceClaim, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceToleration,
 };
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{Fields, child_mut, default_if_empty, default_if_zero, items_mut};
@@ -12,7 +12,9 @@ use serde_json::Value;
 
 use super::config;
 use super::names::{check_len, validate_fully_qualified_name};
+use crate::disabled;
 use crate::resource::devices::compile_selector;
+use crate::resource::taints;
 
 const MAX_REQUESTS: usize = 32;
 const MAX_SUBREQUESTS: usize = 8;
@@ -36,6 +38,7 @@ pub fn default(spec: &mut Fields) {
 }
 
 fn default_count(request: &mut Fields) {
+    taints::default_tolerations(request);
     default_if_empty(request, "allocationMode", "ExactCount");
     if request["allocationMode"] == "ExactCount" {
         default_if_zero(request, "count", 1);
@@ -48,7 +51,7 @@ pub fn drop_disabled(spec: &mut Fields) {
         return;
     };
     let drop = |request: &mut Fields| {
-        request.remove("tolerations");
+        request.remove("derivedAttributes");
         request.remove("capacity");
     };
     for request in items_mut(devices, "requests") {
@@ -60,6 +63,23 @@ pub fn drop_disabled(spec: &mut Fields) {
     for constraint in items_mut(devices, "constraints") {
         constraint.remove("distinctAttribute");
     }
+}
+
+/// Warnings about the dropped fields of beta features, for the claim spec at a JSON pointer.
+pub fn warnings(object: &Value, pointer: &str) -> Vec<String> {
+    let routes: &[&[&str]] = &[
+        &["devices", "requests", "*", "exactly", "capacity"],
+        &[
+            "devices",
+            "requests",
+            "*",
+            "firstAvailable",
+            "*",
+            "capacity",
+        ],
+        &["devices", "constraints", "*", "distinctAttribute"],
+    ];
+    disabled::warnings(object, pointer, routes)
 }
 
 /// The names of a claim's requests, each with the names of its subrequests.
@@ -174,6 +194,7 @@ fn validate_request(errors: &mut Errors, path: &Path<'_>, request: &DeviceReques
                 validate_selectors: exactly.selectors.or_empty(),
                 mode: exactly.allocation_mode.or_empty(),
                 count: exactly.count.unwrap_or_default(),
+                tolerations: exactly.tolerations.or_empty(),
             };
             requirements.validate(errors, &path.child("exactly"));
         }
@@ -193,6 +214,7 @@ fn validate_request(errors: &mut Errors, path: &Path<'_>, request: &DeviceReques
                     validate_selectors: item.selectors.or_empty(),
                     mode: item.allocation_mode.or_empty(),
                     count: item.count.unwrap_or_default(),
+                    tolerations: item.tolerations.or_empty(),
                 };
                 requirements.validate(errors, &path);
             }
@@ -211,6 +233,7 @@ struct DeviceRequirements<'a> {
     validate_selectors: &'a [DeviceSelector],
     mode: &'a str,
     count: i64,
+    tolerations: &'a [DeviceToleration],
 }
 
 impl DeviceRequirements<'_> {
@@ -218,6 +241,7 @@ impl DeviceRequirements<'_> {
         let class_path = path.child("deviceClassName");
         errors.check_required(class_path, self.class, names::dns1123_subdomain);
         validate_selectors(errors, &path.child("selectors"), self.validate_selectors);
+        taints::validate_tolerations(errors, path, self.tolerations);
         let count_path = path.child("count");
         match self.mode {
             "All" if self.count != 0 => {

@@ -15,7 +15,7 @@ const MAX_VALUE_BYTES: usize = 64;
 /// Drops the fields of disabled features.
 pub fn drop_disabled(device: &mut Fields) {
     for field in [
-        "taints",
+        "nodeAllocatableResources",
         "consumesCounters",
         "nodeName",
         "nodeSelector",
@@ -26,6 +26,11 @@ pub fn drop_disabled(device: &mut Fields) {
         "bindingFailureConditions",
     ] {
         device.remove(field);
+    }
+    let attributes = child_mut(device, "attributes").into_iter().flatten();
+    for attribute in attributes.filter_map(|(_, attribute)| attribute.as_object_mut()) {
+        attribute
+            .retain(|kind, _| !matches!(kind.as_str(), "bools" | "ints" | "strings" | "versions"));
     }
     let capacities = child_mut(device, "capacity").into_iter();
     for (_, capacity) in capacities.flatten() {
@@ -49,6 +54,7 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, device: &Device) {
         );
         errors.invalid(*path, property_count, detail);
     }
+    crate::resource::taints::validate_device(errors, path, device);
     let map = path.child("attributes");
     for (key, value) in attributes {
         let short = shortened(key);

@@ -34,7 +34,7 @@ pub fn drop_disabled(status: &mut Fields) {
         if let Some(devices) = child_mut(allocation, "devices") {
             for result in items_mut(devices, "results") {
                 for field in [
-                    "tolerations",
+                    "skipNodeOperations",
                     "bindingConditions",
                     "bindingFailureConditions",
                     "consumedCapacity",

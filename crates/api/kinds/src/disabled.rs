@@ -1,0 +1,183 @@
+//! Fields of features that are off. Clients may send them, and they are dropped before an object is validated.
+//!
+//! Those that are off by default in Kubernetes too are dropped silently, as upstream does. Those of beta features that Kontiki
+//! lacks are dropped with a warning. The fields of `resource.k8s.io` are dropped in that module.
+
+use kontiki_apimachinery::json::{Fields, child_mut, find, items_mut};
+use serde_json::Value;
+
+/// A path of field names, in which `*` stands for all items of a list.
+type Route<'a> = &'a [&'a str];
+
+const POD_STATUS: &[Route<'static>] = &[
+    &["nodeAllocatableResourceClaimStatuses"],
+    &["volumeHealth"],
+    &[
+        "containerStatuses",
+        "*",
+        "volumeMounts",
+        "*",
+        "volumeStatus",
+    ],
+    &[
+        "initContainerStatuses",
+        "*",
+        "volumeMounts",
+        "*",
+        "volumeStatus",
+    ],
+    &[
+        "ephemeralContainerStatuses",
+        "*",
+        "volumeMounts",
+        "*",
+        "volumeStatus",
+    ],
+];
+
+/// Removes the field at the end of a route.
+pub(crate) fn remove(fields: &mut Fields, route: Route<'_>) {
+    match route {
+        [] => {}
+        [name] => drop(fields.remove(*name)),
+        [name, "*", rest @ ..] => items_mut(fields, name).for_each(|item| remove(item, rest)),
+        [name, rest @ ..] => {
+            if let Some(child) = child_mut(fields, name) {
+                remove(child, rest);
+            }
+        }
+    }
+}
+
+/// Removes the field at the end of a route that starts at a whole object.
+pub(crate) fn remove_from(object: &mut Value, route: Route<'_>) {
+    if let Some(fields) = object.as_object_mut() {
+        remove(fields, route);
+    }
+}
+
+pub(crate) fn drop_from_pod_spec(spec: &mut Fields) {
+    spec.remove("evictionResponders");
+    spec.remove("schedulingGroup");
+}
+
+pub(crate) fn drop_from_container(container: &mut Fields) {
+    remove(container, &["volumeMounts", "*", "bindMountOptions"]);
+    for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
+        remove(container, &[probe, "httpGet", "protocol"]);
+        remove(container, &[probe, "grpc", "mode"]);
+    }
+    for hook in ["postStart", "preStop"] {
+        remove(container, &["lifecycle", hook, "httpGet", "protocol"]);
+    }
+}
+
+pub(crate) fn drop_from_volume(volume: &mut Fields) {
+    remove(volume, &["emptyDir", "mode"]);
+    for source in ["configMap", "secret", "downwardAPI", "projected"] {
+        remove(volume, &[source, "defaultUser"]);
+        remove(volume, &[source, "items", "*", "user"]);
+    }
+    let Some(projected) = child_mut(volume, "projected") else {
+        return;
+    };
+    let sources = items_mut(projected, "sources").flat_map(|source| source.values_mut());
+    for source in sources.filter_map(Value::as_object_mut) {
+        source.remove("user");
+        remove(source, &["items", "*", "user"]);
+    }
+}
+
+pub(crate) fn drop_from_pod_status(pod: &mut Value) {
+    if let Some(status) = pod.get_mut("status").and_then(Value::as_object_mut) {
+        POD_STATUS.iter().for_each(|route| remove(status, route));
+    }
+}
+
+/// A warning for each of these fields that is set below a JSON pointer.
+pub(crate) fn warnings(object: &Value, pointer: &str, routes: &[Route<'_>]) -> Vec<String> {
+    let Some(start) = find(object, pointer) else {
+        return Vec::new();
+    };
+    let prefix = pointer.trim_start_matches('/').replace('/', ".");
+    let found = routes.iter().filter(|route| is_set(start, route));
+    found
+        .map(|route| {
+            let path = route.join(".").replace(".*", "[*]");
+            format!("{prefix}.{path}: dropped, because Kontiki does not support this beta feature")
+        })
+        .collect()
+}
+
+fn is_set(value: &Value, route: Route<'_>) -> bool {
+    match route {
+        [] => !matches!(value, Value::Null | Value::Bool(false)),
+        ["*", rest @ ..] => value
+            .as_array()
+            .is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
+        [name, rest @ ..] => is_set(&value[*name], rest),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use crate::core::pod;
+    use crate::resource::resource_slice;
+    use crate::testing::created;
+
+    #[test]
+    fn alpha_fields_of_pods_are_known_and_dropped() {
+        let mut sent = json!({"spec": {
+            "schedulingGroup": {"podGroupName": "alpha"},
+            "containers": [{
+                "name": "a", "image": "b", "readinessProbe": {"httpGet": {"port": 80, "protocol": "alpha"}},
+                "volumeMounts": [{"name": "v", "mountPath": "/v", "bindMountOptions": ["alpha"]}],
+            }],
+            "volumes": [
+                {"name": "e", "emptyDir": {"mode": 777}},
+                {"name": "v", "projected": {"defaultUser": 777, "sources": [
+                    {"serviceAccountToken": {"path": "t", "user": 777}},
+                    {"secret": {"name": "s", "items": [{"key": "k", "path": "k", "user": 777}]}},
+                ]}},
+            ],
+        }});
+        assert_eq!(pod::KIND.prune(&mut sent), Ok(Vec::new()));
+        let stored = created(&pod::KIND, &sent).to_string();
+        assert!(
+            !stored.contains("alpha") && !stored.contains("777"),
+            "{stored}"
+        );
+    }
+
+    #[test]
+    fn stored_pod_with_a_field_that_was_removed_can_be_updated() {
+        let mut old = created(
+            &pod::KIND,
+            &json!({"spec": {"containers": [{"name": "a", "image": "b"}]}}),
+        );
+        old["spec"]["workloadRef"] = json!({"name": "a", "podGroup": "b"});
+        let mut new = old.clone();
+        assert_eq!(
+            pod::KIND.prune(&mut new),
+            Ok(vec!["spec.workloadRef".to_owned()])
+        );
+        assert_eq!(pod::KIND.validate(&new, Some(&old)), []);
+    }
+
+    #[test]
+    fn missing_beta_features_are_dropped_with_a_warning() {
+        let slice = json!({"spec": {"devices": [{"name": "a", "bindsToNode": false}, {"name": "b", "allowMultipleAllocations": true}]}});
+        assert_eq!(
+            resource_slice::KIND.warnings(&slice, None),
+            [
+                "spec.devices[*].allowMultipleAllocations: dropped, because Kontiki does not support this beta feature"
+            ]
+        );
+        assert_eq!(
+            created(&resource_slice::KIND, &slice)["spec"]["devices"],
+            json!([{"name": "a"}, {"name": "b"}])
+        );
+    }
+}
