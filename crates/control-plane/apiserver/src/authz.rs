@@ -9,6 +9,7 @@ mod escalation;
 mod index;
 pub(crate) mod node;
 mod node_restriction;
+mod pod_certificates;
 pub(crate) mod rbac;
 
 use std::fmt;

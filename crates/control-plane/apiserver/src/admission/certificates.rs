@@ -1,5 +1,6 @@
 //! `CertificateApproval` and `CertificateSigning` (upstream `plugin/pkg/admission/certificates`): to approve or sign a
-//! certificate request, a user also needs that right for the signer that the request names.
+//! certificate request, a user also needs that right for the signer that the request names. The same goes for answering a
+//! PodCertificateRequest, and for `ClusterTrustBundleAttest`.
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -16,6 +17,49 @@ const GROUP: &str = "certificates.k8s.io";
 pub(super) struct Approval;
 /// Checks who issues a certificate or marks a request as failed.
 pub(super) struct Signing;
+
+/// Checks who publishes a trust bundle in the name of a signer.
+pub(super) struct Attesting;
+
+/// Checks who answers a PodCertificateRequest.
+pub(super) struct PodSigning;
+
+impl Plugin for Attesting {
+    fn matchers(&self) -> &'static [OperationMatcher] {
+        const { &[OperationMatcher::write(resources::CLUSTER_TRUST_BUNDLES)] }
+    }
+
+    fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
+        // Pods select bundles by their labels too. Other changes pass, such as those of the garbage collector.
+        let is_same = |old: &Value| {
+            old["spec"] == new["spec"] && old["metadata"]["labels"] == new["metadata"]["labels"]
+        };
+        if new["spec"]["signerName"].as_str().is_none_or(str::is_empty)
+            || request.old.is_some_and(is_same)
+        {
+            return Ok(());
+        }
+        authorize_signer(request, new, "attest")
+    }
+}
+
+impl Plugin for PodSigning {
+    fn matchers(&self) -> &'static [OperationMatcher] {
+        const {
+            &[
+                OperationMatcher::update(resources::POD_CERTIFICATE_REQUESTS)
+                    .with_subresource(Subresource::Status),
+            ]
+        }
+    }
+
+    fn validate_sync(&self, request: &Request<'_>, new: &Value) -> Result<(), Status> {
+        match request.old {
+            Some(old) if old["status"] != new["status"] => authorize_signer(request, old, "sign"),
+            _ => Ok(()),
+        }
+    }
+}
 
 impl Plugin for Approval {
     fn matchers(&self) -> &'static [OperationMatcher] {
@@ -81,6 +125,11 @@ fn authorize_signer(request: &Request<'_>, old: &Value, verb: &str) -> Result<()
     if is_allowed(signer) || is_allowed(&format!("{domain}/*")) {
         return Ok(());
     }
-    let message = format!("user not permitted to {verb} requests with signerName {signer:?}");
+    let what = if verb == "attest" {
+        "for"
+    } else {
+        "requests with"
+    };
+    let message = format!("user not permitted to {verb} {what} signerName {signer:?}");
     Err(request.forbidden(old, &message))
 }

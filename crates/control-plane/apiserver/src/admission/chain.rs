@@ -27,6 +27,8 @@ static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("PersistentVolumeClaimResize", &claim_resize::ClaimResize),
     ("CertificateApproval", &certificates::Approval),
     ("CertificateSigning", &certificates::Signing),
+    ("PodCertificateSigning", &certificates::PodSigning),
+    ("ClusterTrustBundleAttest", &certificates::Attesting),
     (
         "DenyServiceExternalIPs",
         &external_ips::DenyServiceExternalIps,

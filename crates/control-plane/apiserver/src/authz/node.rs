@@ -43,6 +43,7 @@ const RULES: &[(&str, &str, &[&str])] = &[
         "certificatesigningrequests",
         &["create", "get", "list", "watch"],
     ),
+    ("certificates.k8s.io", "clustertrustbundles", READ),
     ("storage.k8s.io", "csidrivers", READ),
     ("node.k8s.io", "runtimeclasses", READ),
 ];
@@ -82,6 +83,9 @@ pub(super) fn decide(snapshot: &Snapshot, node: &str, attributes: &Attributes<'_
         ("", "serviceaccounts") => request.service_account(),
         ("coordination.k8s.io", "leases") => request.lease(),
         ("storage.k8s.io", "csinodes") => request.csi_node(),
+        ("certificates.k8s.io", "podcertificaterequests") => {
+            request.pod_certificate(attributes.node_name)
+        }
         ("", "nodes") => request.node_object(),
         ("", "pods") => request.pod(attributes.node_name),
         _ => request.by_static_rule(),
@@ -218,6 +222,22 @@ impl NodeAttributes<'_> {
                 ALLOW
             }
             _ => no_opinion(""),
+        }
+    }
+
+    /// `node_restriction` checks the pod that a new request is for.
+    fn pod_certificate(&self, selected_node: Option<&str>) -> Decision {
+        let stored = self.snapshot.find(
+            resources::POD_CERTIFICATE_REQUESTS,
+            self.namespace,
+            self.ask.name,
+        );
+        let is_own = stored.is_some_and(|it| it.header.field("spec.nodeName") == Some(self.node));
+        match (self.ask.subresource, self.ask.verb) {
+            ("", "create") => ALLOW,
+            ("", "get") if is_own => ALLOW,
+            ("", "list" | "watch") if selected_node == Some(self.node) => ALLOW,
+            _ => no_opinion("can only create podcertificaterequests, and read those of this node"),
         }
     }
 

@@ -10,8 +10,8 @@ use kontiki_policy::node_restriction::may_set_label;
 use serde_json::Value;
 
 use super::content::Operation;
-use super::forbidden_target;
 use super::node::{MIRROR, PodReferences, node_of};
+use super::{forbidden_target, pod_certificates};
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
 
@@ -55,6 +55,11 @@ pub(super) fn check(
         ("", "persistentvolumeclaims", _) => write.deny("may only update PVC status"),
         ("", "serviceaccounts", "token") => write.token(),
         ("coordination.k8s.io", "leases", _) => write.lease(),
+        ("certificates.k8s.io", "podcertificaterequests", _) => {
+            let snapshot = server.store().snapshot();
+            pod_certificates::check(&snapshot, node, &target.namespace, operation)
+                .or_else(|refusal| write.deny(refusal.to_string()))
+        }
         ("storage.k8s.io", "csinodes", _) => {
             write.own_name("can only access CSINode with the same name as the requesting node")
         }
@@ -208,7 +213,10 @@ impl NodeWrite<'_> {
                 "node {node:?} cannot update labels through pod status"
             ));
         }
-        let claims = |pod: &Value| pod["status"]["resourceClaimStatuses"].clone();
+        let claims = |pod: &Value| {
+            ["resourceClaimStatuses", "extendedResourceClaimStatus"]
+                .map(|field| pod["status"][field].clone())
+        };
         if claims(old) != claims(new) {
             return self.deny(format!(
                 "node {node:?} cannot update resource claim statues"

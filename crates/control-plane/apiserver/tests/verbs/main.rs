@@ -13,6 +13,7 @@ mod list_verb;
 mod namespace_policies;
 mod node_authorization;
 mod patch_verb;
+mod pod_certificates;
 mod pods;
 mod quotas;
 mod rbac;
