@@ -4,3 +4,4 @@ pub(crate) mod csi;
 pub(crate) mod ephemeral_volumes;
 pub(crate) mod persistent_volumes;
 pub(crate) mod protection;
+pub(crate) mod version_migration;

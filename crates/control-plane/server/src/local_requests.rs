@@ -1,11 +1,11 @@
 //! Sends the requests of controllers to this replica's own REST API, with the identity of the service account that upstream's
-//! controller has, or as the server itself for requests to a node's agent.
+//! controller has, or as the server itself for requests to a node's agent and for migrations.
 
 use std::sync::Arc;
 
 use axum::Router;
 use axum::body::{Body, to_bytes};
-use http::header::{ACCEPT, USER_AGENT};
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderValue, USER_AGENT};
 use http::{Method, Request};
 use kontiki_apiserver::User;
 use kontiki_controller_manager::ApiClient;
@@ -52,6 +52,7 @@ fn uri(api_request: &ApiRequest) -> String {
 async fn serve(rest: Router, api_request: ApiRequest) -> Result<Arc<Value>, String> {
     let method = match api_request.body {
         None => Method::GET,
+        Some(_) if api_request.is_patch() => Method::PATCH,
         Some(_) => Method::POST,
     };
     let user = requester(&api_request);
@@ -62,6 +63,10 @@ async fn serve(rest: Router, api_request: ApiRequest) -> Result<Arc<Value>, Stri
         .header(USER_AGENT, "kube-controller-manager")
         .body(api_request.body.map_or_else(Body::empty, Body::from))
         .map_err(|reason| reason.to_string())?;
+    if request.method() == Method::PATCH {
+        let merge = HeaderValue::from_static("application/merge-patch+json");
+        request.headers_mut().insert(CONTENT_TYPE, merge);
+    }
     request.extensions_mut().insert(user);
     let Ok(response) = rest.oneshot(request).await;
     let is_success = response.status().is_success();

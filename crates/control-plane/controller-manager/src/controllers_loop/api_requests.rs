@@ -31,7 +31,7 @@ pub(super) struct RequestCache {
 /// Whether a request has to wait for one in flight: an identical one, or another CSI call for the same object. This keeps a
 /// volume from being detached from a node while it is being attached there.
 fn waits_for(request: &ApiRequest, sent: &ApiRequest) -> bool {
-    let are_calls = request.body.is_some() && sent.body.is_some();
+    let are_calls = request.body.is_some() && sent.body.is_some() && !request.is_patch();
     request == sent || (are_calls && request.query == sent.query)
 }
 

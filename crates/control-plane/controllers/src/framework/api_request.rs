@@ -15,8 +15,15 @@ pub struct ApiRequest {
     pub path: String,
     /// Query parameters, not yet encoded.
     pub query: Vec<(&'static str, String)>,
-    /// The JSON body of a POST to a node's agent. `None` for a GET.
+    /// The JSON body of a POST to a node's agent, or of a merge patch of a custom object. `None` for a GET.
     pub body: Option<String>,
+}
+
+impl ApiRequest {
+    /// Whether this is a merge patch. Agents are reached through the core group, which has no custom objects.
+    pub fn is_patch(&self) -> bool {
+        self.body.is_some() && self.path.starts_with("/apis/")
+    }
 }
 
 #[derive(Debug, Clone)]

@@ -8,6 +8,7 @@ use kontiki_base::resources::{PODS, RESOURCE_CLAIM_TEMPLATES};
 use kontiki_kinds::resource::devices::{
     CLAIMS, FINALIZER, POD_CLAIM_ANNOTATION, ResolvedClaim, pod_claims, resolve_claim,
 };
+use kontiki_kinds::resource::extended;
 use serde_json::{Value, json};
 
 use crate::framework::ownership::controller_keys;
@@ -218,7 +219,8 @@ fn claims_of_finished_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     };
     let own = pod_claims(&pod);
 
-    if own.is_empty() || !(is_done(&pod) || view.is_gone(object)) {
+    let extended = extended::claim_name(&pod).map(str::to_owned);
+    if (own.is_empty() && extended.is_none()) || !(is_done(&pod) || view.is_gone(object)) {
         return Vec::new();
     }
     let names = own
@@ -228,6 +230,7 @@ fn claims_of_finished_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
             _ => None,
         });
     names
+        .chain(extended)
         .map(|name| WorkKey::new(object.key.namespace.clone(), name))
         .collect()
 }
