@@ -236,6 +236,14 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let mut with_devices = Vec::new();
         for decision in decisions {
             let mut placement = place(&mut writer, decision).await;
+            let mut grants = Vec::new();
+            if let Decision::Bind { pod, .. } = decision
+                && !placement.waits
+                && !placement.ops.is_empty()
+            {
+                grants = self.scheduler.take_claim_updates(&pod.uid);
+                devices::add_extended_claim(&mut writer, pod, &grants, &mut placement).await;
+            }
             if placement.ops.is_empty() {
                 for event in placement.events.drain(..) {
                     self.events.record(COMPONENT, event);
@@ -248,7 +256,6 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
                 }
                 Decision::Bind { pod, .. } if placement.waits => Purpose::Volumes(pod.uid.clone()),
                 Decision::Bind { pod, .. } => {
-                    let grants = self.scheduler.take_claim_updates(&pod.uid);
                     if !grants.is_empty() {
                         with_devices.push(Binding {
                             pod: pod.clone(),

@@ -1,5 +1,6 @@
 //! [`Component`]: the whole write path for controllers, the scheduler and agents.
 
+mod extended_resources;
 mod pods;
 #[cfg(test)]
 mod tests;

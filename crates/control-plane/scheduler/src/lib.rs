@@ -17,7 +17,7 @@ mod preemption;
 mod queue;
 mod scheduler;
 
-pub use cache::devices::ClaimUpdate;
+pub use cache::devices::{ClaimUpdate, ExtendedClaim};
 pub use cache::workloads::Owner;
 pub use framework::Plugin;
 pub use framework::profile::{Profile, ScoringStrategy};

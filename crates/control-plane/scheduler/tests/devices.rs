@@ -207,3 +207,96 @@ fn missing_claims_missing_classes_and_incomplete_pools_are_unschedulable() {
     slice(&mut scheduler, "n2", 3, 1);
     assert_eq!(schedule(&mut scheduler, "d", "gpu").unwrap().0, "n2");
 }
+
+#[test]
+fn tainted_devices_go_only_to_requests_that_tolerate_them() {
+    let mut scheduler = cluster();
+    let rule = |name: &str, selector: Value| json!({"metadata": {"name": name}, "spec": {"deviceSelector": selector, "taint": {"key": name, "effect": "NoSchedule"}}});
+    for rule in [
+        rule("drain", json!({"pool": "n1"})),
+        rule("fan", json!({"device": "large"})),
+        rule("none", Value::Null),
+    ] {
+        observe(&mut scheduler, "devicetaintrules.resource.k8s.io", &rule);
+    }
+    claim(&mut scheduler, "a", gpu_request(json!({})));
+    let (node, grants) = schedule(&mut scheduler, "a", "a").unwrap();
+    assert_eq!(
+        (node.as_str(), devices(&grants)),
+        ("n2", vec!["gpu small".to_owned()])
+    );
+
+    let tolerations = json!([{"key": "fan", "operator": "Exists"}]);
+    claim(
+        &mut scheduler,
+        "b",
+        gpu_request(json!({"tolerations": tolerations})),
+    );
+    let (node, grants) = schedule(&mut scheduler, "b", "b").unwrap();
+    let result = json!(grants[0].allocation)["devices"]["results"][0].clone();
+    assert_eq!(
+        json!([node, result["device"], result["tolerations"]]),
+        json!(["n2", "large", tolerations])
+    );
+
+    claim(
+        &mut scheduler,
+        "c",
+        gpu_request(json!({"tolerations": tolerations})),
+    );
+    let failure = "0/2 nodes are available: 2 cannot allocate all claims";
+    assert_eq!(schedule(&mut scheduler, "c", "c").unwrap_err(), failure);
+}
+
+#[test]
+fn extended_resource_comes_from_a_device_plugin_or_else_from_its_class() {
+    let mut scheduler = cluster();
+    for (name, version, count) in [("n2", "v1.35.0-kontiki.0.1.0", "0"), ("plugin", "", "2")] {
+        let status = json!({
+            "allocatable": {"cpu": "64", "memory": "16Gi", "pods": "110", "acme.com/gpu": count},
+            "nodeInfo": {"kubeletVersion": version},
+        });
+        observe(
+            &mut scheduler,
+            "nodes",
+            &json!({"metadata": {"name": name}, "spec": {}, "status": status}),
+        );
+    }
+    let resources = json!({"requests": {"acme.com/gpu": "2"}});
+    let spec = json!({"initContainers": [{"name": "i", "resources": resources}], "containers": [{"name": "c", "resources": resources}]});
+    let place = |scheduler: &mut Scheduler, name: &str| {
+        observe(
+            scheduler,
+            "pods",
+            &json!({"metadata": {"name": name, "namespace": "default", "uid": name}, "spec": spec}),
+        );
+        match scheduler.schedule(0, 1).pop().unwrap() {
+            Decision::Bind { node, pod } => Some((node, scheduler.take_claim_updates(&pod.uid))),
+            Decision::Unschedulable { .. } => None,
+        }
+    };
+    assert_eq!(
+        place(&mut scheduler, "a"),
+        Some(("plugin".to_owned(), Vec::new()))
+    );
+
+    let class =
+        json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "acme.com/gpu"}});
+    observe(&mut scheduler, "deviceclasses.resource.k8s.io", &class);
+    let (node, grants) = place(&mut scheduler, "b").unwrap();
+    assert_eq!(
+        (node.as_str(), grants[0].claim.as_str()),
+        ("n1", "b-extended-resources-b")
+    );
+    assert_eq!(
+        devices(&grants),
+        ["container-1-request-0 large", "container-1-request-0 small"]
+    );
+    let mapping = |name: &str| json!({"containerName": name, "requestName": "container-1-request-0", "resourceName": "acme.com/gpu"});
+    assert_eq!(
+        json!(grants[0].extended.as_ref().unwrap().mappings),
+        json!([mapping("c"), mapping("i")])
+    );
+    // n2 has free devices, but its agent would not pass them to the containers.
+    assert_eq!(place(&mut scheduler, "c"), None);
+}

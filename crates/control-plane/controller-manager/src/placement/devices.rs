@@ -99,12 +99,55 @@ pub async fn allocate(scheduler: &mut Component, group: &mut Group) -> (Vec<Op>,
     (ops, refused)
 }
 
+/// Replaces the writes of a binding with ones that also create the claim for the pod's extended resources, if it needs one.
+pub async fn add_extended_claim(
+    scheduler: &mut Component,
+    pod: &PodRef,
+    grants: &[ClaimUpdate],
+    placement: &mut Placement,
+) {
+    let found = grants
+        .iter()
+        .find_map(|grant| Some((grant, grant.extended.as_ref()?)));
+    let Some((grant, extended)) = found else {
+        return;
+    };
+    let Some(stored) = super::find(scheduler, pod) else {
+        return;
+    };
+    let mut claim = json!(*extended.object);
+    claim["status"] = json!({"allocation": grant.allocation, "reservedFor": [consumer(pod)]});
+    add_finalizer(&mut claim, FINALIZER);
+    let status = json!({"resourceClaimName": grant.claim, "requestMappings": extended.mappings});
+    match scheduler
+        .bind_with_claim(&stored, &extended.node, claim, status)
+        .await
+    {
+        Ok(ops) => placement.ops = ops,
+        Err(status) => {
+            *placement = Placement {
+                events: vec![super::event(
+                    &stored,
+                    true,
+                    "FailedScheduling",
+                    status.message,
+                )],
+                is_rejected: true,
+                ..Placement::default()
+            };
+        }
+    }
+}
+
+fn consumer(pod: &PodRef) -> Value {
+    json!({"resource": "pods", "name": pod.name, "uid": *pod.uid})
+}
+
 /// A pod's claims with its reservations added. `None` if a claim is gone, full, or changed since the scheduler saw it.
 fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Claims> {
     let pod = &binding.pod;
-    let consumer = json!({"resource": "pods", "name": pod.name, "uid": *pod.uid});
     let mut changed = Claims::new();
-    for grant in &binding.grants {
+    for grant in binding.grants.iter().filter(|it| it.extended.is_none()) {
         let claim = snapshot.find(CLAIMS, &pod.namespace, &grant.claim)?;
         let updated = claims.get(&claim.key).map(|(_, object)| object.clone());
         let mut object = updated.unwrap_or_else(|| claim.value());
@@ -121,7 +164,7 @@ fn reserve(snapshot: &Snapshot, claims: &Claims, binding: &Binding) -> Option<Cl
         if consumers.is_null() {
             *consumers = json!([]);
         }
-        add(consumers, consumer.clone());
+        add(consumers, consumer(pod));
         if consumers
             .as_array()
             .is_some_and(|it| it.len() > MAX_CONSUMERS)

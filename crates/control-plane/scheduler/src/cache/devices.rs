@@ -1,22 +1,28 @@
 //! Dynamic resource allocation: the cache of ResourceSlices, DeviceClasses and ResourceClaims.
 //!
-//! `allocate` picks devices for claims on a node, and `selector` evaluates CEL device selectors.
+//! `allocate` picks devices for claims on a node, `selector` evaluates CEL device selectors, and `extended` turns
+//! requests for extended resources into a claim.
 
 mod allocate;
+mod extended;
 mod selector;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 pub use allocate::allocate;
+pub use extended::ExtendedClaim;
 use k8s_openapi::api::core::v1::NodeSelector;
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceClass, DeviceRequest, DeviceSubRequest, ResourceClaim, ResourceSlice,
+    AllocationResult, DeviceClass, DeviceRequest, DeviceSubRequest, DeviceTaint, DeviceTaintRule,
+    DeviceToleration, ResourceClaim, ResourceSlice,
 };
+use kontiki_apimachinery::field_path::OrEmpty as _;
 use kontiki_apimachinery::volumes::NodeRef;
 use kontiki_kinds::resource::devices::{
     MAX_CONSUMERS, ResolvedClaim, is_reserved_for, resolve_claim,
 };
+use kontiki_kinds::resource::taints::{NO_EXECUTE, selects, tolerated_seconds};
 use selector::Selector;
 
 use crate::cache::set_or_remove;
@@ -31,6 +37,9 @@ pub struct Devices {
     /// An index of `slices`, built on first use after a change.
     slices_by_node: OnceLock<SlicesByNode>,
     classes: BTreeMap<String, ParsedClass>,
+    /// The name of the class that backs each extended resource.
+    classes_by_resource: BTreeMap<String, String>,
+    rules: BTreeMap<String, Arc<DeviceTaintRule>>,
     claims: BTreeMap<(String, String), Arc<Claim>>,
     /// Devices of claims whose allocation has not been stored yet.
     assumed: BTreeMap<(String, String), AssumedAllocation>,
@@ -72,6 +81,7 @@ struct Alternative {
     count: Option<usize>,
     /// Whether this is admin access, which does not take devices away from other claims.
     is_admin: bool,
+    tolerations: Vec<DeviceToleration>,
 }
 
 #[derive(Debug)]
@@ -98,6 +108,8 @@ pub struct ClaimUpdate {
     pub claim: String,
     /// The new allocation. `None` if the claim is already allocated and only has to be reserved for the pod.
     pub allocation: Option<AllocationResult>,
+    /// Set if the claim does not exist yet, because it is for the extended resources of the pod.
+    pub extended: Option<ExtendedClaim>,
 }
 
 impl Claim {
@@ -132,6 +144,7 @@ fn alternatives(request: &DeviceRequest) -> Vec<Alternative> {
             selectors: Selector::compile_all(exactly.selectors.as_deref()),
             count: count(&exactly.allocation_mode, exactly.count),
             is_admin: exactly.admin_access == Some(true),
+            tolerations: exactly.tolerations.clone().unwrap_or_default(),
         }];
     }
     let alternatives = request.first_available.iter().flatten();
@@ -141,6 +154,7 @@ fn alternatives(request: &DeviceRequest) -> Vec<Alternative> {
         selectors: Selector::compile_all(it.selectors.as_deref()),
         count: count(&it.allocation_mode, it.count),
         is_admin: false,
+        tolerations: it.tolerations.clone().unwrap_or_default(),
     };
     alternatives.map(alternative).collect()
 }
@@ -190,8 +204,8 @@ impl Devices {
         })
     }
 
-    /// Adds, replaces or (with `None`) removes a DeviceClass.
-    pub fn set_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) {
+    /// Adds, replaces or (with `None`) removes a DeviceClass. Returns whether that changes the extended resources.
+    pub fn set_class(&mut self, name: &str, class: Option<Arc<DeviceClass>>) -> bool {
         let class = class.map(|object| ParsedClass {
             selectors: Selector::compile_all(
                 object.spec.as_ref().and_then(|it| it.selectors.as_deref()),
@@ -199,6 +213,45 @@ impl Devices {
             object,
         });
         set_or_remove(&mut self.classes, name.to_owned(), class);
+        let resources = extended::classes_by_resource(&self.classes);
+        std::mem::replace(&mut self.classes_by_resource, resources) != self.classes_by_resource
+    }
+
+    /// Adds, replaces or (with `None`) removes a DeviceTaintRule.
+    pub fn set_rule(&mut self, name: &str, rule: Option<Arc<DeviceTaintRule>>) {
+        set_or_remove(&mut self.rules, name.to_owned(), rule);
+    }
+
+    /// The taints that rules put on the device with this driver, pool and name.
+    fn rule_taints(&self, id: [&str; 3]) -> impl Iterator<Item = &DeviceTaint> {
+        let rules = self.rules.values().filter(move |rule| selects(rule, id));
+        rules.map(|rule| &rule.spec.taint)
+    }
+
+    /// Whether the pods of an allocation are evicted, now or later, because of a taint on one of its devices.
+    fn is_evicting(&self, allocation: &AllocationResult) -> bool {
+        let mut results = allocation
+            .devices
+            .iter()
+            .flat_map(|it| it.results.or_empty());
+        results.any(|result| {
+            let specs = self
+                .slices_by_node()
+                .values()
+                .flatten()
+                .map(|it| &it.slice.spec);
+            let published = specs
+                .filter(|spec| spec.driver == result.driver && spec.pool.name == result.pool)
+                .flat_map(|spec| spec.devices.or_empty())
+                .filter(|device| device.name == result.device)
+                .flat_map(|device| device.taints.or_empty());
+            let mut taints =
+                published.chain(self.rule_taints([&result.driver, &result.pool, &result.device]));
+            taints.any(|taint| {
+                taint.effect == NO_EXECUTE
+                    && tolerated_seconds(taint, result.tolerations.or_empty()).is_some()
+            })
+        })
     }
 
     /// Adds, replaces or (with `None`) removes a ResourceClaim. An assumed allocation is kept until the stored one is observed,
@@ -241,7 +294,12 @@ impl Devices {
             if claim.object.metadata.deletion_timestamp.is_some() {
                 return Err(format!("resourceclaim \"{name}\" is being deleted"));
             }
-            if claim.allocation().is_some() {
+            if let Some(allocation) = claim.allocation() {
+                if self.is_evicting(allocation) {
+                    return Err(format!(
+                        "resourceclaim \"{name}\" has a device with a NoExecute taint"
+                    ));
+                }
                 let status = claim.object.status.as_ref();
                 let consumers = status.and_then(|it| it.reserved_for.as_ref());
                 let n_consumers = consumers.map_or(0, Vec::len);
@@ -266,7 +324,7 @@ impl Devices {
             }
             pod_claims.pending.push(claim.clone());
         }
-        if !pod_claims.pending.is_empty() {
+        if !pod_claims.pending.is_empty() || self.backs_a_request_of(pod) {
             let stored = self.claims.values().filter_map(|claim| claim.allocation());
             pod_claims.taken = stored.flat_map(exclusive_devices).collect();
             let assumed = self.assumed.values().flat_map(|it| &it.devices);
@@ -276,24 +334,39 @@ impl Devices {
     }
 
     /// Computes the claim updates for binding a pod to a node that has passed the filters.
-    pub fn claim_updates(&self, pod: &PodInfo, node: NodeRef<'_>) -> Vec<ClaimUpdate> {
+    pub fn claim_updates(
+        &self,
+        pod: &PodInfo,
+        node: NodeRef<'_>,
+        extended: Option<ExtendedClaim>,
+    ) -> Vec<ClaimUpdate> {
         let Ok(pod_claims) = self.pod_claims(pod) else {
             return Vec::new();
         };
         let mut updates = Vec::new();
         let mut push = |claim: &Claim, allocation| {
             let claim = claim.object.metadata.name.clone().unwrap_or_default();
-            updates.push(ClaimUpdate { claim, allocation });
+            updates.push(ClaimUpdate {
+                claim,
+                allocation,
+                extended: None,
+            });
         };
         for claim in &pod_claims.allocated {
             if !is_reserved_for(&claim.object, &pod.uid) {
                 push(claim, None);
             }
         }
-        if let Ok(Some(results)) = allocate(self, &pod_claims, node) {
-            for (claim, result) in pod_claims.pending.iter().zip(results) {
-                push(claim, Some(result));
+        if let Ok(Some(results)) = allocate(self, &pod_claims, extended.as_ref(), node) {
+            let mut results = results.into_iter();
+            for claim in &pod_claims.pending {
+                push(claim, results.next());
             }
+            updates.extend(extended.map(|extended| ClaimUpdate {
+                claim: extended.object.metadata.name.clone().unwrap_or_default(),
+                allocation: results.next(),
+                extended: Some(extended),
+            }));
         }
         updates
     }

@@ -21,7 +21,8 @@ impl Plugin for DynamicResources {
 
     fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
         cycle.devices = cycle.cache.devices.pod_claims(cycle.pod)?;
-        Ok(!(cycle.devices.allocated.is_empty() && cycle.devices.pending.is_empty()))
+        let has_claims = !(cycle.devices.allocated.is_empty() && cycle.devices.pending.is_empty());
+        Ok(has_claims || cycle.cache.devices.backs_a_request_of(cycle.pod))
     }
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
@@ -31,10 +32,11 @@ impl Plugin for DynamicResources {
         if !nodes.all(|it| node_terms_match(&it.node_selector_terms, node.labels, node.name)) {
             return Err(Rejection::resolvable(CLAIM_UNAVAILABLE));
         }
-        if pod_claims.pending.is_empty() {
+        let extended = cycle.cache.extended_claim(cycle.pod, slot);
+        if pod_claims.pending.is_empty() && extended.is_none() {
             return Ok(());
         }
-        match allocate(&cycle.cache.devices, pod_claims, node) {
+        match allocate(&cycle.cache.devices, pod_claims, extended.as_ref(), node) {
             Ok(Some(_)) => Ok(()),
             Ok(None) => Err(Rejection::resolvable(CANNOT_ALLOCATE)),
             Err(error) => Err(Rejection::unresolvable(error.to_string())),
@@ -50,6 +52,9 @@ impl Plugin for DynamicResources {
         let names: Vec<&str> = claims
             .filter_map(|claim| claim.object.metadata.name.as_deref())
             .collect();
+        if names.is_empty() {
+            return "free devices for its extended resources".to_owned();
+        }
         format!("free devices for claim {}", names.join(", "))
     }
 }

@@ -40,7 +40,10 @@ fn for_each_insufficient<'a>(
     check("cpu", &|it| it.cpu_milli);
     check("memory", &|it| it.memory);
     check("ephemeral-storage", &|it| it.ephemeral_storage);
-    for name in requests.other.keys() {
+    // DynamicResources checks the resources that come from a DeviceClass.
+    let (devices, node) = (&cycle.cache.devices, table.nodes[slot].as_deref());
+    let names = requests.other.keys();
+    for name in names.filter(|name| devices.class_for(name, node, allocatable).is_none()) {
         check(name, &|it| it.other.get(name).copied().unwrap_or(0));
     }
 }

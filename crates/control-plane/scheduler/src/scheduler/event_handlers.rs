@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
 };
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
-use k8s_openapi::api::resource::v1::{DeviceClass, ResourceClaim, ResourceSlice};
+use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_base::resources::{self, ResourceId};
@@ -15,10 +15,11 @@ use serde::de::DeserializeOwned;
 
 use crate::cache::workloads::Owner;
 use crate::framework::ClusterEvent;
+use crate::framework::equivalence::EquivalenceCache;
 use crate::scheduler::Scheduler;
 
 /// The resources that the scheduler watches, in the order of the initial load. Pods come last because they refer to the rest.
-pub const WATCHED_RESOURCES: [&ResourceId; 17] = [
+pub const WATCHED_RESOURCES: [&ResourceId; 18] = [
     resources::NODES,
     resources::NAMESPACES,
     resources::SERVICES,
@@ -33,6 +34,7 @@ pub const WATCHED_RESOURCES: [&ResourceId; 17] = [
     resources::PERSISTENT_VOLUMES,
     resources::PERSISTENT_VOLUME_CLAIMS,
     resources::DEVICE_CLASSES,
+    resources::DEVICE_TAINT_RULES,
     resources::RESOURCE_SLICES,
     resources::RESOURCE_CLAIMS,
     resources::PODS,
@@ -150,7 +152,16 @@ impl Scheduler {
             }
             resources::DEVICE_CLASSES => {
                 let class = typed::<DeviceClass>(object, exists)?;
-                self.cache.devices.set_class(name, class);
+                if self.cache.devices.set_class(name, class) {
+                    // Cached results say that nodes lack a resource which now has a class, or the reverse.
+                    self.classes = EquivalenceCache::default();
+                    self.requeue(ClusterEvent::Node, now_ms);
+                }
+                self.requeue(ClusterEvent::Device, now_ms);
+            }
+            resources::DEVICE_TAINT_RULES => {
+                let rule = typed::<DeviceTaintRule>(object, exists)?;
+                self.cache.devices.set_rule(name, rule);
                 self.requeue(ClusterEvent::Device, now_ms);
             }
             resources::RESOURCE_CLAIMS => {

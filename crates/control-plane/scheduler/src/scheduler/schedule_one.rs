@@ -112,11 +112,12 @@ impl Scheduler {
 
     /// Allocates devices for a pod's ResourceClaims, and assumes the allocations.
     fn allocate_devices(&mut self, pod: &PodInfo, slot: usize) {
-        if pod_claims(&pod.pod).is_empty() {
+        let extended = self.cache.extended_claim(pod, slot);
+        if pod_claims(&pod.pod).is_empty() && extended.is_none() {
             return;
         }
         let node = self.cache.table.node_ref(slot);
-        let claim_updates = self.cache.devices.claim_updates(pod, node);
+        let claim_updates = self.cache.devices.claim_updates(pod, node, extended);
         self.cache.devices.assume(pod, &claim_updates);
         self.claim_updates.insert(pod.uid.clone(), claim_updates);
     }

@@ -10,9 +10,10 @@ use k8s_openapi::api::resource::v1::{
 };
 use kontiki_apimachinery::scheduling::node_terms_match;
 use kontiki_apimachinery::volumes::NodeRef;
+use kontiki_kinds::resource::taints::blocks;
 
 use super::selector::Error;
-use super::{Alternative, Claim, DeviceId, Devices, PodResourceClaims, PoolSlice};
+use super::{Alternative, Claim, DeviceId, Devices, ExtendedClaim, PodResourceClaims, PoolSlice};
 
 /// Maximum number of devices per claim (upstream's `AllocationResultsMaxSize`).
 const MAX_DEVICES_PER_CLAIM: usize = 32;
@@ -49,13 +50,21 @@ struct Search<'a> {
     has_incomplete_pool: bool,
 }
 
-/// Allocates devices on a node. Returns them in the order of the claims, or `None` if there are not enough.
+/// Allocates devices on a node. Returns them in the order of the claims, with `extended` last, or `None` if there are
+/// not enough.
 pub fn allocate(
     devices: &Devices,
     pod_claims: &PodResourceClaims,
+    extended: Option<&ExtendedClaim>,
     node: NodeRef<'_>,
 ) -> Result<Option<Vec<AllocationResult>>, Error> {
-    let claims: Vec<&Claim> = pod_claims.pending.iter().map(|claim| &**claim).collect();
+    let extended = extended.map(|it| Claim::new(it.object.clone()));
+    let claims: Vec<&Claim> = pod_claims
+        .pending
+        .iter()
+        .map(|claim| &**claim)
+        .chain(&extended)
+        .collect();
     let mut requests = Vec::new();
     for (idx, claim) in claims.iter().enumerate() {
         requests.extend(claim.requests.iter().map(|it| (idx, it.as_slice())));
@@ -173,6 +182,7 @@ impl<'a> Search<'a> {
                 candidate,
             };
             if !self.is_free(new)
+                || self.is_tainted(new)
                 || !self.matches(request, alternative_idx, candidate)?
                 || !self.satisfies_constraints(new)
             {
@@ -200,6 +210,17 @@ impl<'a> Search<'a> {
             |it: &Selection| it.candidate == new.candidate && !self.alternative(*it).is_admin;
         let id = &self.candidates[new.candidate].id;
         !self.taken.contains(id) && !self.chosen.iter().any(same)
+    }
+
+    /// Whether a device has a taint that the request does not tolerate.
+    fn is_tainted(&self, new: Selection) -> bool {
+        let Candidate { id, device, .. } = &self.candidates[new.candidate];
+        let mut taints = device
+            .taints
+            .iter()
+            .flatten()
+            .chain(self.devices.rule_taints([&id.0, &id.1, &id.2]));
+        taints.any(|taint| blocks(taint, &self.alternative(new).tolerations))
     }
 
     /// Whether a device matches the selectors of both the request and its class.
@@ -264,6 +285,7 @@ impl<'a> Search<'a> {
                 pool: id.1.clone(),
                 device: id.2.clone(),
                 admin_access: alternative.is_admin.then_some(true),
+                tolerations: Some(alternative.tolerations.clone()).filter(|it| !it.is_empty()),
                 ..DeviceRequestAllocationResult::default()
             }
         });

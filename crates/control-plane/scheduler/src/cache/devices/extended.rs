@@ -1,0 +1,204 @@
+//! Extended resources that are backed by a DeviceClass. A node that has such a resource from a device plugin provides it as
+//! usual. On other nodes, the pod gets a ResourceClaim for it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{ContainerExtendedResourceRequest, Node};
+use k8s_openapi::api::resource::v1::{
+    DeviceClaim, DeviceRequest, ExactDeviceRequest, ResourceClaim, ResourceClaimSpec,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
+use kontiki_apimachinery::field_path::OrEmpty as _;
+use kontiki_apimachinery::pod::requests::Resources;
+use kontiki_apimachinery::pod::sidecars::is_sidecar;
+use kontiki_apimachinery::quantity::Quantity;
+use kontiki_kinds::resource::extended::{CLAIM_ANNOTATION, CLASS_PREFIX};
+use kontiki_kinds::version::is_agent_of_1_35;
+
+use super::{Devices, ParsedClass};
+use crate::cache::Cache;
+use crate::pod_info::PodInfo;
+
+/// Leaves room for the rest of a claim's name.
+const MAX_POD_NAME_CHARS: usize = 200;
+const UID_CHARS: usize = 8;
+
+/// A claim that is created together with a pod's binding.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ExtendedClaim {
+    pub object: Arc<ResourceClaim>,
+    /// For the pod's status: which request serves which resource of which container.
+    pub mappings: Vec<ContainerExtendedResourceRequest>,
+    pub node: String,
+}
+
+/// The class of each extended resource. Of two classes with the same resource, the newer one counts, and then the first by name.
+pub(super) fn classes_by_resource(
+    classes: &BTreeMap<String, ParsedClass>,
+) -> BTreeMap<String, String> {
+    let mut by_age: Vec<_> = classes.iter().rev().collect();
+    by_age.sort_by_key(|(_, class)| class.object.metadata.creation_timestamp.clone());
+    let resources = by_age.into_iter().flat_map(|(name, class)| {
+        let explicit = class
+            .object
+            .spec
+            .as_ref()
+            .and_then(|it| it.extended_resource_name.clone());
+        let all = explicit
+            .into_iter()
+            .chain([format!("{CLASS_PREFIX}{name}")]);
+        all.map(move |resource| (resource, name.clone()))
+    });
+    resources.collect()
+}
+
+impl Devices {
+    /// The class from which a node gets a resource that it does not have itself.
+    pub fn class_for(
+        &self,
+        resource: &str,
+        node: Option<&Node>,
+        allocatable: &Resources,
+    ) -> Option<&str> {
+        let class = self.classes_by_resource.get(resource)?;
+        let info = node.and_then(|node| node.status.as_ref()?.node_info.as_ref());
+        let is_too_old = info.is_some_and(|info| is_agent_of_1_35(&info.kubelet_version));
+        let is_own = allocatable
+            .other
+            .get(resource)
+            .is_some_and(|count| *count > 0);
+        (!is_own && !is_too_old).then_some(class.as_str())
+    }
+
+    /// Whether a pod may need a claim for its extended resources on some node.
+    pub fn backs_a_request_of(&self, pod: &PodInfo) -> bool {
+        pod.requests
+            .other
+            .keys()
+            .any(|resource| self.classes_by_resource.contains_key(&**resource))
+    }
+
+    fn extended_claim(
+        &self,
+        pod: &PodInfo,
+        node: Option<&Node>,
+        allocatable: &Resources,
+    ) -> Option<ExtendedClaim> {
+        let spec = pod.spec().filter(|_| self.backs_a_request_of(pod))?;
+        let mut containers: Vec<_> = spec
+            .init_containers
+            .or_empty()
+            .iter()
+            .map(|it| (it, !is_sidecar(it)))
+            .collect();
+        containers.extend(spec.containers.iter().map(|it| (it, false)));
+        let mut containers: Vec<_> = containers.into_iter().enumerate().collect();
+        containers.sort_by_key(|(_, (_, runs_alone))| *runs_alone);
+        let (mut requests, mut mappings) = (Vec::new(), Vec::new());
+        // Init containers that run alone can use the devices of regular containers and of each other: (resource, count, request).
+        let mut reusable: Vec<(&str, i64, String)> = Vec::new();
+        for (idx, (container, runs_alone)) in containers {
+            let amounts = container
+                .resources
+                .iter()
+                .flat_map(|it| it.requests.iter().flatten());
+            let wanted = amounts.filter_map(|(resource, amount)| {
+                let count = i64::try_from(amount.0.parse::<Quantity>().ok()?.value()).ok()?;
+                Some((
+                    resource,
+                    count,
+                    self.class_for(resource, node, allocatable)?,
+                ))
+                .filter(|_| count > 0)
+            });
+            for (n, (resource, count, class)) in wanted.enumerate() {
+                let enough = reusable
+                    .iter()
+                    .filter(|it| runs_alone && it.0 == resource && it.1 >= count);
+                let reused = enough.min_by_key(|it| it.1).map(|it| it.2.clone());
+                let request_name = reused.unwrap_or_else(|| {
+                    let name = format!("container-{idx}-request-{n}");
+                    requests.push(request(&name, class, count));
+                    if runs_alone || idx >= spec.init_containers.or_empty().len() {
+                        reusable.push((resource, count, name.clone()));
+                    }
+                    name
+                });
+                mappings.push(ContainerExtendedResourceRequest {
+                    container_name: container.name.clone(),
+                    resource_name: resource.clone(),
+                    request_name,
+                });
+            }
+        }
+        (!requests.is_empty()).then(|| ExtendedClaim {
+            object: Arc::new(claim(pod, requests)),
+            mappings,
+            node: node
+                .and_then(|it| it.metadata.name.clone())
+                .unwrap_or_default(),
+        })
+    }
+}
+
+impl Cache {
+    /// The claim that a pod needs for its extended resources on the node in a slot, if any.
+    pub fn extended_claim(&self, pod: &PodInfo, slot: usize) -> Option<ExtendedClaim> {
+        self.devices.extended_claim(
+            pod,
+            self.table.nodes[slot].as_deref(),
+            &self.table.allocatable[slot],
+        )
+    }
+}
+
+fn request(name: &str, class: &str, count: i64) -> DeviceRequest {
+    DeviceRequest {
+        name: name.to_owned(),
+        exactly: Some(ExactDeviceRequest {
+            device_class_name: class.to_owned(),
+            allocation_mode: Some("ExactCount".to_owned()),
+            count: Some(count),
+            ..ExactDeviceRequest::default()
+        }),
+        first_available: None,
+    }
+}
+
+fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClaim {
+    let stem: String = pod.name().chars().take(MAX_POD_NAME_CHARS).collect();
+    let suffix: String = pod
+        .uid
+        .chars()
+        .filter(char::is_ascii_alphanumeric)
+        .take(UID_CHARS)
+        .collect();
+    let owner = OwnerReference {
+        api_version: "v1".to_owned(),
+        kind: "Pod".to_owned(),
+        name: pod.name().to_owned(),
+        uid: pod.uid.to_string(),
+        controller: Some(true),
+        block_owner_deletion: None,
+    };
+    ResourceClaim {
+        metadata: ObjectMeta {
+            name: Some(format!(
+                "{}-extended-resources-{suffix}",
+                stem.trim_end_matches('.')
+            )),
+            namespace: Some(pod.namespace().to_owned()),
+            annotations: Some([(CLAIM_ANNOTATION.to_owned(), "true".to_owned())].into()),
+            owner_references: Some(vec![owner]),
+            ..ObjectMeta::default()
+        },
+        spec: Some(ResourceClaimSpec {
+            devices: Some(DeviceClaim {
+                requests: Some(requests),
+                ..DeviceClaim::default()
+            }),
+        }),
+        status: None,
+    }
+}
