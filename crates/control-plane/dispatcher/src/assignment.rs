@@ -4,6 +4,7 @@
 pub(crate) mod feed;
 pub(crate) mod ingress;
 pub(crate) mod network_policies;
+pub(crate) mod old_agents;
 mod probed;
 pub(crate) mod references;
 

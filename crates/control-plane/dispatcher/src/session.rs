@@ -41,7 +41,7 @@ use tonic::Status;
 
 use crate::assignment::feed::Batch;
 use crate::assignment::references::ReferenceCache;
-use crate::assignment::{self, SentObjects, feed, ingress, network_policies, waker};
+use crate::assignment::{self, SentObjects, feed, ingress, network_policies, old_agents, waker};
 use crate::identity::Caller;
 use crate::replica::ReplicaState;
 use crate::session::table::{Outgoing, Registration};
@@ -138,6 +138,7 @@ struct Session {
     /// `None` for a node without a pod network.
     shared: Option<broadcast::Receiver<Arc<Batch>>>,
     sent: SentObjects,
+    is_old_agent: bool,
     policies: watch::Receiver<Arc<network_policies::PolicySet>>,
     sent_policies: network_policies::SentPolicies,
     /// The revision up to which the shared objects have been sent.
@@ -202,6 +203,7 @@ impl Session {
             watches: BTreeMap::new(),
             references: ReferenceCache::default(),
             sent: SentObjects::default(),
+            is_old_agent: old_agents::is_old(&hello),
             sent_policies: network_policies::SentPolicies::default(),
             shared_revision: 0,
             ingress_revision: (hello.serves_ingress && may_serve).then_some(0),
@@ -379,6 +381,9 @@ impl Session {
         changes.extend(self.sent.diff_node(snapshot, &self.node));
         let objects = assignment::node_objects(snapshot, &self.node, &mut self.references);
         changes.extend(self.sent.diff(&objects, snapshot.revision()));
+        if self.is_old_agent {
+            old_agents::hold_back(&mut changes);
+        }
         changes
     }
 

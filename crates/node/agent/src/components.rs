@@ -137,7 +137,10 @@ impl Components {
             ImageManager: node, runtime, cache, events;
             pulls: PullTracker::default(), pulled: PullRecords::default()
         });
-        let volumes = Arc::new(wire! { VolumeManager: node, cache, csi, tokens, api_client });
+        let volumes = Arc::new(wire! {
+            VolumeManager: node, cache, csi, tokens, api_client;
+            trust_bundles: Default::default(), certificates: Default::default()
+        });
         let http_api =
             Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes });
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });

@@ -23,6 +23,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use kontiki_kinds::resource::devices::{
     CLAIMS, ResolvedClaim, is_reserved_for, pod_claims, resolve_claim,
 };
+use kontiki_kinds::resource::extended;
 use serde::{Deserialize, Serialize};
 
 use crate::cache::ObjectCache;
@@ -33,6 +34,8 @@ use crate::pod::PodExt as _;
 
 /// The file in a pod's directory that records its prepared claims.
 const RECORD_FILE: &str = "devices.json";
+/// Stands for the claim of a pod's extended resources. No entry of `resourceClaims` can have this name.
+const EXTENDED_ENTRY: &str = "(extended resources)";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -85,19 +88,27 @@ pub async fn prepare(
     devices: &DraDrivers,
     pod: &Pod,
 ) -> Result<(), Error> {
-    if pod_claims(pod).is_empty() || !node.writes_files {
+    let extended = extended::claim_name(pod);
+    if (pod_claims(pod).is_empty() && extended.is_none()) || !node.writes_files {
         return Ok(());
     }
-    let mut prepared = Vec::new();
+    let mut names: Vec<_> = extended
+        .map(|name| (EXTENDED_ENTRY, name))
+        .into_iter()
+        .collect();
     for entry in pod_claims(pod) {
         let name = match resolve_claim(pod, entry) {
             ResolvedClaim::Claim(name) => name,
             ResolvedClaim::NotNeeded => continue,
             ResolvedClaim::Pending => return Err(Error::NotCreated(entry.name.clone())),
         };
+        names.push((&entry.name, name));
+    }
+    let mut prepared = Vec::new();
+    for (entry, name) in names {
         let claim: Option<ResourceClaim> = cache.get(CLAIMS, pod.namespace(), name);
         let claim = claim.ok_or_else(|| Error::NotFound(name.to_owned()))?;
-        prepared.extend(split_by_driver(pod, &entry.name, &claim)?);
+        prepared.extend(split_by_driver(pod, entry, &claim)?);
     }
     let _guard = devices.lock().await;
     // Recorded before the drivers are called, so that a preparation that was interrupted is reverted too.
@@ -139,15 +150,24 @@ fn split_by_driver(
 
 pub fn ids(node: &NodeInfo, pod: &Pod, container: &Container) -> Vec<String> {
     let resources = container.resources.as_ref();
-    let claims = resources.and_then(|resources| resources.claims.as_deref());
-    let Some(claims) = claims.filter(|_| node.writes_files) else {
+    let named = resources
+        .into_iter()
+        .flat_map(|it| it.claims.iter().flatten());
+    let mut claims: Vec<_> = named
+        .map(|claim| (claim.name.as_str(), claim.request.as_ref()))
+        .collect();
+    let mappings = extended::claim_status(pod)
+        .into_iter()
+        .flat_map(|it| &it.request_mappings);
+    let own = mappings.filter(|mapping| mapping.container_name == container.name);
+    claims.extend(own.map(|mapping| (EXTENDED_ENTRY, Some(&mapping.request_name))));
+    if claims.is_empty() || !node.writes_files {
         return Vec::new();
-    };
+    }
     let prepared = read(node, pod.uid());
     let mut ids = BTreeSet::new();
-    for claim in claims {
-        let request = claim.request.as_ref();
-        let parts = prepared.iter().filter(|part| part.entry == claim.name);
+    for (entry, request) in claims {
+        let parts = prepared.iter().filter(|part| part.entry == entry);
         let devices = parts.flat_map(|part| &part.devices);
         let requested = devices.filter(|device| request.is_none_or(|name| device.is_for(name)));
         ids.extend(requested.flat_map(|device| device.ids.clone()));

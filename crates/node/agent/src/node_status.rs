@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time::rfc3339;
+use kontiki_kinds::version::VERSION;
 use kontiki_routes::NODE_CONDITION;
 use kontiki_routes::reachability::POD_NETWORK_CONDITION;
 use kontiki_runtime::images::architecture;
@@ -174,7 +175,7 @@ impl StatusReporter {
                 "containerRuntimeVersion": health.info.version,
                 "kernelVersion": or_default(&health.info.kernel_version, "unknown"),
                 "kubeProxyVersion": "",
-                "kubeletVersion": format!("v1.35.0-kontiki.{}", config.version),
+                "kubeletVersion": format!("{VERSION}-kontiki.{}", config.version),
                 "machineID": if hollow { self.node.name.clone() } else { machine::machine_id() },
                 "operatingSystem": "linux",
                 "osImage": or_default(&health.info.os_image, "Linux"),
@@ -182,12 +183,16 @@ impl StatusReporter {
             },
             "conditions": conditions(health, self.ingress.condition(), now_ms),
             "daemonEndpoints": { "kubeletEndpoint": { "Port": 0 } },
+            "declaredFeatures": DECLARED_FEATURES,
             "images": health.images.iter().map(image).collect::<Vec<_>>(),
             "runtimeHandlers": runtime_handlers(&health.info),
             "volumesInUse": health.volumes_in_use,
         }))
     }
 }
+
+/// The features that Kubernetes 1.37 expects a node to declare before it is asked to use them.
+const DECLARED_FEATURES: [&str; 1] = ["InPlacePodVerticalScalingInitContainers"];
 
 /// The state of the node. A new status is only sent when this changes.
 #[derive(Debug, Clone, PartialEq, Eq)]

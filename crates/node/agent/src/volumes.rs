@@ -1,17 +1,22 @@
 //! The volumes of pods. Each volume type has its own module; most are directories in the agent's data directory.
 
 pub(crate) mod atomic_writer;
+#[cfg(test)]
+mod certificate_tests;
 pub(crate) mod claims;
 pub(crate) mod dirs;
 pub(crate) mod empty_dir;
 mod error;
 pub(crate) mod host_path;
 pub(crate) mod image_volume;
+mod keys;
 pub(crate) mod nfs;
 pub(crate) mod ownership;
+pub(crate) mod pod_certificates;
 pub(crate) mod projected;
 pub(crate) mod sub_path;
 pub(crate) mod tokens;
+pub(crate) mod trust_bundles;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +32,9 @@ use crate::csi::CsiDrivers;
 use crate::node::NodeInfo;
 use crate::session::api_client::ApiClient;
 use crate::volumes::dirs::volume_dir;
+use crate::volumes::pod_certificates::PodCertificates;
 use crate::volumes::tokens::TokenManager;
+use crate::volumes::trust_bundles::TrustBundles;
 
 pub struct VolumeManager {
     pub node: Arc<NodeInfo>,
@@ -35,9 +42,27 @@ pub struct VolumeManager {
     pub csi: Arc<CsiDrivers>,
     pub tokens: Arc<TokenManager>,
     pub api_client: Arc<ApiClient>,
+    pub trust_bundles: TrustBundles,
+    pub certificates: PodCertificates,
 }
 
 impl VolumeManager {
+    /// Fetches the trust bundles and certificates of a pod's volumes. Returns whether it has any, in which case this has to be
+    /// repeated from time to time.
+    pub async fn prepare_certificates(&self, pod: &Pod) -> Result<bool, VolumeError> {
+        let (api, node) = (&*self.api_client, &self.node);
+        let bundles = self
+            .trust_bundles
+            .prepare(api, pod, node.monotonic_ms())
+            .await;
+        bundles.and(self.certificates.prepare(api, pod, node.now_ms()).await)?;
+        let mut sources = projected::sources(pod, |source| Some(source));
+        Ok(
+            sources
+                .any(|(_, it)| it.cluster_trust_bundle.is_some() || it.pod_certificate.is_some()),
+        )
+    }
+
     /// Creates or updates all volumes that a pod uses, even if one of them fails. Returns the first error.
     pub fn ensure(&self, pod: &Pod, addresses: &PodAddresses) -> Result<(), VolumeError> {
         let mut all = Ok(());

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, Pod, Volume};
 use kontiki_apimachinery::volumes::pod_claim_names;
 use kontiki_base::resources::{CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, ResourceId, SECRETS};
-use kontiki_kinds::resource::devices;
 use kontiki_kinds::resource::devices::{ResolvedClaim, pod_claims, resolve_claim};
+use kontiki_kinds::resource::{devices, extended};
 use kontiki_state::{Key, Object, Revision};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -59,19 +59,25 @@ struct RawPod<'a> {
     status: RawStatus<'a>,
 }
 
-/// Names the resource claims that were created from templates.
+/// Names the resource claims that were created from templates and for extended resources.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase")]
 struct RawStatus<'a> {
     #[serde(borrow)]
     resource_claim_statuses: Option<&'a RawValue>,
+    #[serde(borrow)]
+    extended_resource_claim_status: Option<&'a RawValue>,
 }
 
 /// A hash that changes when the references of a pod may have changed; `None` if the pod cannot be decoded.
 fn source(pod: &Object) -> Option<u64> {
     let bytes = pod.bytes();
     let RawPod { spec, status } = serde_json::from_slice(&bytes).ok()?;
-    let claim_statuses = status.resource_claim_statuses.map(RawValue::get);
+    let claim_statuses = [
+        status.resource_claim_statuses,
+        status.extended_resource_claim_status,
+    ]
+    .map(|it| it.map(RawValue::get));
     let mut hasher = DefaultHasher::new();
     (spec.get(), claim_statuses).hash(&mut hasher);
     Some(hasher.finish())
@@ -108,6 +114,10 @@ impl Collector {
                 self.add(devices::CLAIMS, name);
             }
         }
+        self.add(
+            devices::CLAIMS,
+            extended::claim_name(pod).unwrap_or_default(),
+        );
         let Some(spec) = &pod.spec else { return };
         for secret in spec.image_pull_secrets.iter().flatten() {
             self.secret(&secret.name);

@@ -67,7 +67,12 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
         return None;
     }
     let fields = new.as_object_mut()?;
-    for kept in ["qosClass", "nominatedNodeName", "resourceClaimStatuses"] {
+    for kept in [
+        "qosClass",
+        "nominatedNodeName",
+        "resourceClaimStatuses",
+        "extendedResourceClaimStatus",
+    ] {
         if let Some(value) = old.get(kept).filter(|_| !fields.contains_key(kept)) {
             fields.insert(kept.to_owned(), value.clone());
         }

@@ -83,7 +83,7 @@ async fn publish_one(
     if let Some(staging) = staged.as_ref().filter(|_| is_first) {
         stage(volumes, &driver, &volume, staging, &publish_context).await?;
     }
-    let request = NodePublishVolumeRequest {
+    let mut request = NodePublishVolumeRequest {
         volume_id: volume.handle.clone(),
         publish_context,
         staging_target_path: staged.map_or(String::new(), |it| it.to_string_lossy().into_owned()),
@@ -91,8 +91,18 @@ async fn publish_one(
         volume_capability: Some(volume.capability.clone()),
         readonly: volume.is_read_only,
         secrets: secrets(&volumes.cache, &volume.publish_secret)?,
-        volume_context: volume_context(volumes, pod, &volume, &spec).await?,
+        volume_context: volume_context(pod, &volume, &spec),
     };
+    let tokens = tokens(volumes, pod, &spec).await?;
+    if !tokens.is_empty() {
+        // Drivers keep secrets out of their logs, unlike the context.
+        let place = match spec.service_account_token_in_secrets {
+            Some(true) => &mut request.secrets,
+            _ => &mut request.volume_context,
+        };
+        let key = "csi.storage.k8s.io/serviceAccount.tokens".to_owned();
+        place.insert(key, Value::Object(tokens).to_string());
+    }
     driver.publish(request).await?;
     Ok(record.changes)
 }
@@ -117,13 +127,12 @@ async fn stage(
     driver.stage(request).await
 }
 
-/// The volume's attributes, plus the pod information and tokens that the CSIDriver asks for.
-async fn volume_context(
-    volumes: &VolumeManager,
+/// The volume's attributes, plus the pod information that the CSIDriver asks for.
+fn volume_context(
     pod: &Pod,
     volume: &VolumeRequest,
     spec: &CSIDriverSpec,
-) -> Result<BTreeMap<String, String>, Error> {
+) -> BTreeMap<String, String> {
     let mut context = volume.attributes.clone();
     if spec.pod_info_on_mount == Some(true) {
         let account = pod.spec().service_account_name.clone().unwrap_or_default();
@@ -137,12 +146,7 @@ async fn volume_context(
             context.insert(format!("csi.storage.k8s.io/{key}"), value);
         }
     }
-    let tokens = tokens(volumes, pod, spec).await?;
-    if !tokens.is_empty() {
-        let key = "csi.storage.k8s.io/serviceAccount.tokens".to_owned();
-        context.insert(key, Value::Object(tokens).to_string());
-    }
-    Ok(context)
+    context
 }
 
 /// The ServiceAccount tokens in the CSIDriver's `tokenRequests`, by audience.

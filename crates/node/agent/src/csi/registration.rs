@@ -7,6 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use futures::future::join_all;
 use k8s_openapi::api::core::v1::Node as NodeObject;
+use k8s_openapi::api::storage::v1::CSIDriver;
 use kontiki_base::resources;
 use serde_json::json;
 
@@ -17,12 +18,14 @@ use crate::devices::DraDrivers;
 use crate::devices::plugins::DevicePlugins;
 use crate::kubelet_dir;
 use crate::node::NodeInfo;
-use crate::session::api_client::{self, ApiClient};
+use crate::session::api_client::{self, ApiClient, Objects as _};
 
 /// Interval at which the directory is scanned.
 const PERIOD: Duration = Duration::from_secs(5);
 /// The timeout of a registration, after which it is retried with the next scan. Other plugins have to wait in the meantime.
 const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a CSIDriver without `nodeAllocatableUpdatePeriodSeconds` is read, to see whether it has got one.
+const NO_UPDATE_PERIOD_S: u64 = 300;
 const DEVICE_PLUGIN: &str = "DevicePlugin";
 
 /// A socket and its creation time, which changes when a driver is restarted.
@@ -55,6 +58,7 @@ impl PluginWatcher {
         let mut plugins: BTreeMap<Socket, Plugin> = BTreeMap::new();
         // The uid of the Node whose CSINode object is up to date. After a restart, the object may list drivers that are gone.
         let mut synced_uid: Option<String> = None;
+        let mut limits_due_ms = BTreeMap::new();
         loop {
             let sockets: Vec<Socket> = crate::files::list(&dir).filter_map(socket).collect();
             if self.remove_gone(&mut plugins, &sockets) {
@@ -68,6 +72,9 @@ impl PluginWatcher {
                 }
                 plugins.insert(socket, plugin);
             }
+            if self.update_limits(&mut limits_due_ms).await {
+                synced_uid = None;
+            }
             let node: Option<NodeObject> = self.cache.get(resources::NODES, "", &self.node.name);
             let uid = node.and_then(|node| node.metadata.uid);
             if let Some(uid) = uid.filter(|uid| synced_uid.as_ref() != Some(uid)) {
@@ -78,6 +85,44 @@ impl PluginWatcher {
             }
             tokio::time::sleep(PERIOD).await;
         }
+    }
+
+    /// Asks the drivers that are due how many volumes the node can attach now. Returns whether a number has changed.
+    async fn update_limits(&self, due_ms: &mut BTreeMap<String, u64>) -> bool {
+        let (registered, now_ms) = (self.csi.registered.lock().clone(), self.node.monotonic_ms());
+        due_ms.retain(|name, at_ms| now_ms < *at_ms && registered.contains_key(name));
+        let mut has_changed = false;
+        for (name, driver) in registered {
+            if due_ms.contains_key(&name) {
+                continue;
+            }
+            // Without an answer, the next scan tries again.
+            let Ok(object) = self.api_client.find::<CSIDriver>("", &name).await else {
+                continue;
+            };
+            let period_s = object.and_then(|it| it.spec.node_allocatable_update_period_seconds);
+            let wait_s = period_s.map_or(NO_UPDATE_PERIOD_S, i64::unsigned_abs);
+            due_ms.insert(
+                name.clone(),
+                now_ms.saturating_add(wait_s.saturating_mul(1000)),
+            );
+            if period_s.is_none() {
+                continue;
+            }
+            let query = Driver::query(name.clone(), driver.socket.clone());
+            let Ok(Ok(fresh)) = tokio::time::timeout(REGISTRATION_TIMEOUT, query).await else {
+                tracing::warn!(
+                    driver = name,
+                    "failed to ask a CSI driver for its limit of volumes"
+                );
+                continue;
+            };
+            if fresh.info.max_volumes_per_node != driver.info.max_volumes_per_node {
+                self.csi.registered.lock().insert(name, Arc::new(fresh));
+                has_changed = true;
+            }
+        }
+        has_changed
     }
 
     /// Removes drivers whose sockets no longer exist. Returns whether any of them was a CSI driver.

@@ -13,7 +13,9 @@ pub(super) async fn probe(ip: &str, port: u16, service: &str) -> Result<(), Erro
     let address = format!("{ip}:{port}");
     let failed = |error| Error::GrpcConnect(address.clone(), error);
     let endpoint = Endpoint::from_shared(format!("http://{address}")).map_err(failed)?;
-    let endpoint = endpoint.user_agent("kube-probe/1.35").map_err(failed)?;
+    let endpoint = endpoint
+        .user_agent(kontiki_kinds::version::PROBE_USER_AGENT)
+        .map_err(failed)?;
     let channel = endpoint.connect().await.map_err(failed)?;
     let request = HealthCheckRequest {
         service: service.to_owned(),

@@ -88,7 +88,7 @@ fn request(url: &Url, action: &HTTPGetAction) -> String {
     let is_given = |name: &str| headers.iter().any(|it| it.name.eq_ignore_ascii_case(name));
     for (name, value) in [
         ("Host", host),
-        ("User-Agent", "kube-probe/1.35"),
+        ("User-Agent", kontiki_kinds::version::PROBE_USER_AGENT),
         ("Accept", "*/*"),
     ] {
         if !is_given(name) {

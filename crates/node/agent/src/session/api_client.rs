@@ -1,12 +1,20 @@
 //! Reads objects that are not part of assignments from the API, over the session's connection and with the node's own rights.
 
+use std::time::Duration;
+
+use k8s_openapi::Resource;
 use kontiki_proto::api::object_service_client::ObjectServiceClient;
-use kontiki_proto::api::{ApplyRequest, GetRequest, ObjectRef};
+use kontiki_proto::api::{ApplyRequest, CreateRequest, GetRequest, ListRequest, ObjectRef};
 use parking_lot::Mutex;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tonic::Code;
 use tonic::transport::Channel;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// Few objects per page, because each can have a megabyte.
+const PAGE_SIZE: i32 = 3;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -78,6 +86,109 @@ impl ApiClient {
         };
         self.client()?.apply(request).await?;
         Ok(())
+    }
+}
+
+/// Typed access to objects: the server, or a fake in tests. The namespace of a cluster-scoped object is empty.
+pub trait Objects: Sync {
+    fn find<T: Resource + DeserializeOwned>(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> impl Future<Output = Result<Option<T>, Error>> + Send;
+
+    /// The objects of all namespaces that match a field selector.
+    fn list<T: Resource + DeserializeOwned + Send>(
+        &self,
+        selector: &str,
+    ) -> impl Future<Output = Result<Vec<T>, Error>> + Send;
+
+    fn create<T: Resource + Serialize + DeserializeOwned + Sync>(
+        &self,
+        namespace: &str,
+        object: &T,
+    ) -> impl Future<Output = Result<T, Error>> + Send;
+}
+
+impl Objects for ApiClient {
+    async fn find<T: Resource + DeserializeOwned>(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<T>, Error> {
+        let request = GetRequest {
+            r#ref: Some(typed_reference::<T>(namespace, name)),
+            allow_stale: false,
+        };
+        match in_time(self.client()?.get(request)).await {
+            Ok(answer) => Ok(Some(serde_json::from_slice(
+                &answer.object.unwrap_or_default().json,
+            )?)),
+            // A node is not told whether an object that it may not read exists.
+            Err(Error::Status(status))
+                if matches!(status.code(), Code::NotFound | Code::PermissionDenied) =>
+            {
+                Ok(None)
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn list<T: Resource + DeserializeOwned + Send>(
+        &self,
+        selector: &str,
+    ) -> Result<Vec<T>, Error> {
+        let (mut found, mut page_token) = (Vec::new(), String::new());
+        loop {
+            let request = ListRequest {
+                r#ref: Some(typed_reference::<T>("", "")),
+                field_selector: selector.to_owned(),
+                page_size: PAGE_SIZE,
+                page_token,
+                ..ListRequest::default()
+            };
+            let page = in_time(self.client()?.list(request)).await?;
+            for object in page.objects {
+                found.push(serde_json::from_slice(&object.json)?);
+            }
+            page_token = page.next_page_token;
+            if page_token.is_empty() {
+                return Ok(found);
+            }
+        }
+    }
+
+    async fn create<T: Resource + Serialize + DeserializeOwned + Sync>(
+        &self,
+        namespace: &str,
+        object: &T,
+    ) -> Result<T, Error> {
+        let request = CreateRequest {
+            r#ref: Some(typed_reference::<T>(namespace, "")),
+            json: serde_json::to_vec(object)?.into(),
+            options: Some(kontiki_proto::api::WriteOptions {
+                field_manager: "kubelet".into(),
+                ..Default::default()
+            }),
+        };
+        let answer = in_time(self.client()?.create(request)).await?;
+        Ok(serde_json::from_slice(
+            &answer.object.unwrap_or_default().json,
+        )?)
+    }
+}
+
+async fn in_time<T>(
+    call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Result<T, Error> {
+    let answer = tokio::time::timeout(TIMEOUT, call).await;
+    Ok(answer.map_err(|_| Error::Timeout)??.into_inner())
+}
+
+fn typed_reference<T: Resource>(namespace: &str, name: &str) -> ObjectRef {
+    ObjectRef {
+        namespace: namespace.to_owned(),
+        ..reference(T::GROUP, T::URL_PATH_SEGMENT, name)
     }
 }
 

@@ -63,6 +63,16 @@ pub enum Error {
     FetchToken(#[source] api_client::Error),
     #[error("token expired and refresh failed: {0}")]
     RefreshToken(#[source] api_client::Error),
+    #[error("failed to read ClusterTrustBundles: {0}")]
+    FetchTrustBundles(#[source] api_client::Error),
+    #[error("no ClusterTrustBundle matches {0}")]
+    NoTrustBundle(String),
+    #[error(
+        "a clusterTrustBundle without a labelSelector matches nothing; `labelSelector: {{}}` selects all bundles of the signer"
+    )]
+    NoLabelSelector,
+    #[error(transparent)]
+    PodCertificate(#[from] super::pod_certificates::Error),
     #[error(transparent)]
     Csi(#[from] csi::Error),
     #[error(transparent)]

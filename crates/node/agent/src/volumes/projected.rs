@@ -1,4 +1,4 @@
-//! The files of volumes that project API objects: ConfigMaps, Secrets, tokens and the downward API.
+//! The files of volumes that project API objects: ConfigMaps, Secrets, tokens, certificates and the downward API.
 
 use std::collections::BTreeMap;
 
@@ -13,6 +13,7 @@ use super::atomic_writer::{File, Files};
 use crate::containers::downward_api::{PodAddresses, field, resource};
 use crate::pod::{PodExt as _, entries};
 use crate::volumes::VolumeManager;
+use crate::volumes::pod_certificates::Credential;
 
 const DEFAULT_MODE: i32 = 0o644;
 /// The mode of tokens that only one user or group may read.
@@ -47,13 +48,32 @@ pub fn files(
     } else if let Some(source) = &volume.projected {
         let mut projection = start(source.default_mode);
         for source in source.sources.iter().flatten() {
-            projection.add(source)?;
+            projection.add(&volume.name, source)?;
         }
         projection
     } else {
         return Err(Error::UnsupportedVolume);
     };
     Ok(projection.files)
+}
+
+/// The sources of one type in the projected volumes that a pod uses, with the name of their volume.
+pub(super) fn sources<T>(
+    pod: &Pod,
+    of_type: fn(&VolumeProjection) -> Option<&T>,
+) -> std::vec::IntoIter<(&str, &T)> {
+    let mut found = Vec::new();
+    for volume in pod.used_volumes() {
+        let all = volume
+            .projected
+            .iter()
+            .flat_map(|it| it.sources.iter().flatten());
+        found.extend(
+            all.filter_map(of_type)
+                .map(|source| (volume.name.as_str(), source)),
+        );
+    }
+    found.into_iter()
 }
 
 /// Collects the files of a volume.
@@ -66,7 +86,7 @@ struct Projection<'a> {
 }
 
 impl Projection<'_> {
-    fn add(&mut self, source: &VolumeProjection) -> Result<(), Error> {
+    fn add(&mut self, volume: &str, source: &VolumeProjection) -> Result<(), Error> {
         if let Some(map) = &source.config_map {
             self.add_config_map(&map.name, map.items.as_deref(), map.optional)?;
         }
@@ -78,6 +98,24 @@ impl Projection<'_> {
         }
         if let Some(token) = &source.service_account_token {
             self.add_token(token)?;
+        }
+        if let Some(bundle) = &source.cluster_trust_bundle {
+            self.insert_private(&bundle.path, self.volumes.trust_bundles.get(bundle)?);
+        }
+        if let Some(certificate) = &source.pod_certificate {
+            let Credential { key, chain, .. } =
+                self.volumes
+                    .certificates
+                    .get(self.pod, volume, certificate)?;
+            for (path, content) in [
+                (&certificate.credential_bundle_path, format!("{key}{chain}")),
+                (&certificate.key_path, key),
+                (&certificate.certificate_chain_path, chain),
+            ] {
+                if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
+                    self.insert_private(path, content);
+                }
+            }
         }
         Ok(())
     }
@@ -168,10 +206,15 @@ impl Projection<'_> {
         Ok(())
     }
 
-    /// Adds a token that was fetched before (`tokens`). Only the pod's user and group may read it, if the pod has these.
+    /// Adds a token that was fetched before (`tokens`).
     fn add_token(&mut self, source: &ServiceAccountTokenProjection) -> Result<(), Error> {
         let token = self.volumes.tokens.get(self.pod, source);
-        let token = token.ok_or(Error::MissingToken)?;
+        self.insert_private(&source.path, token.ok_or(Error::MissingToken)?);
+        Ok(())
+    }
+
+    /// Adds a file that only the pod's user and group may read, if the pod has these.
+    fn insert_private(&mut self, path: &str, content: String) {
         let owner = only_user(self.pod);
         let mode = if owner.is_some() || self.pod.fs_group().is_some() {
             PRIVATE_MODE
@@ -180,10 +223,9 @@ impl Projection<'_> {
         };
         let file = File {
             owner,
-            ..File::new(token, mode)
+            ..File::new(content, mode)
         };
-        self.files.insert(source.path.clone(), file);
-        Ok(())
+        self.files.insert(path.to_owned(), file);
     }
 }
 

@@ -17,6 +17,7 @@ use kontiki_proto::node::{RequestTokenRequest, RequestTokenResponse};
 use parking_lot::Mutex;
 use tonic::transport::Channel;
 
+use super::projected::sources;
 use super::{Error, VolumeError};
 use crate::cache::ObjectCache;
 use crate::config::Identity;
@@ -148,7 +149,7 @@ impl TokenManager {
     /// only if a token is missing: a failed renewal is retried later while the old token is still valid.
     pub async fn prepare(&self, node: &NodeInfo, pod: &Pod) -> Result<(), VolumeError> {
         let mut all = Ok(());
-        for (volume, projection) in projections(pod) {
+        for (volume, projection) in sources(pod, |it| it.service_account_token.as_ref()) {
             let key = TokenKey::new(pod, projection);
             let cached = self.cached.lock().get(&key).cloned();
             let now_ms = node.now_ms();
@@ -270,18 +271,6 @@ fn renewal(expires_ms: u64, life_s: i64, random: &dyn Random) -> u64 {
     let use_ms = (life_ms / 5 * 4).min(MAX_AGE_MS);
     let issued_ms = expires_ms.saturating_sub(life_ms);
     (issued_ms + use_ms).saturating_sub(random.below(JITTER_MS))
-}
-
-/// The token projections in the volumes that a pod uses, with the volume's name.
-fn projections(pod: &Pod) -> impl Iterator<Item = (&str, &ServiceAccountTokenProjection)> {
-    pod.used_volumes().into_iter().flat_map(|volume| {
-        let projected = volume.projected.iter();
-        projected
-            .flat_map(|projected| projected.sources.iter().flatten())
-            .filter_map(|source| {
-                Some((volume.name.as_str(), source.service_account_token.as_ref()?))
-            })
-    })
 }
 
 #[cfg(test)]

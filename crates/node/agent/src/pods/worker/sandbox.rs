@@ -34,7 +34,9 @@ pub(super) enum Connection {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
-    #[error("the runtime does not support user namespaces of pods")]
+    #[error(
+        "the runtime does not support user namespaces of pods; remove `hostUsers: false` to run the pod without one"
+    )]
     UserNamespaces,
     #[error("failed to get sandbox runtime: {0}")]
     GetRuntimeClass(#[from] api_client::Error),

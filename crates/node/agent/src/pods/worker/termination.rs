@@ -216,6 +216,7 @@ impl Worker {
         self.deps.cgroups.release(&uid);
         self.deps.images.pulls.forget(&uid);
         self.deps.volumes.tokens.forget(&uid);
+        self.deps.volumes.certificates.forget(&uid);
         if self.deps.node.writes_files {
             let dir = self.deps.node.pod_dir(&uid);
             if let Err(error) = dirs::remove(&dir) {

@@ -15,7 +15,8 @@ use crate::pod::PodExt as _;
 use crate::volumes::{VolumeError, image_volume, nfs, ownership};
 use crate::{csi, devices};
 
-/// The interval at which drivers update volumes whose content changes (`requiresRepublish`).
+/// The interval at which drivers update volumes whose content changes (`requiresRepublish`), and at which trust bundles and
+/// certificates are checked.
 const REPUBLISH_MS: u64 = 90_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -158,7 +159,10 @@ impl Worker {
         let fetched = async {
             let volumes = &self.deps.volumes;
             let tokens = volumes.tokens.prepare(&self.deps.node, &self.pod).await;
-            tokens.and(csi::publish(volumes, &self.pod).await)
+            let has_certificates = volumes.prepare_certificates(&self.pod).await;
+            let changes = csi::publish(volumes, &self.pod).await;
+            tokens?;
+            Ok(has_certificates? | changes?)
         };
         let fetched = tokio::select! {
             biased;

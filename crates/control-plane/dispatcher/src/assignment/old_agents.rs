@@ -1,0 +1,77 @@
+//! Keeps an agent of Kubernetes 1.35 from starting a pod without the certificates that its volumes ask for.
+//!
+//! Such an agent skips the sources `clusterTrustBundle` and `podCertificate` without a word. It is sent a ConfigMap that cannot
+//! exist in their place, so the pod waits until the agent is upgraded, and its events say why.
+
+use bytes::Bytes;
+use kontiki_apimachinery::json::{child_mut, items_mut, object_mut};
+use kontiki_base::resources::PODS;
+use kontiki_kinds::version::is_agent_of_1_35;
+use kontiki_proto::node::{AssignmentChange, Hello};
+use serde_json::{Value, json};
+
+const SOURCES: [&str; 2] = ["clusterTrustBundle", "podCertificate"];
+
+pub(crate) fn is_old(hello: &Hello) -> bool {
+    let node: Value = serde_json::from_slice(&hello.node_json).unwrap_or_default();
+    node["status"]["nodeInfo"]["kubeletVersion"]
+        .as_str()
+        .is_some_and(is_agent_of_1_35)
+}
+
+pub(crate) fn hold_back(changes: &mut [AssignmentChange]) {
+    for change in changes
+        .iter_mut()
+        .filter(|change| change.resource == PODS.as_str())
+    {
+        if let Some(json) = replaced(&change.object_json) {
+            change.object_json = json;
+        }
+    }
+}
+
+/// `None` if the pod needs no change. One that already runs has started without these files, and its tokens must stay fresh.
+fn replaced(json: &[u8]) -> Option<Bytes> {
+    let mut pod: Value = serde_json::from_slice(json).ok()?;
+    if pod["status"]["phase"] != "Pending" {
+        return None;
+    }
+    let volumes = items_mut(child_mut(object_mut(&mut pod), "spec")?, "volumes");
+    let projected = volumes.filter_map(|volume| child_mut(volume, "projected"));
+    let mut has_changed = false;
+    for source in projected.flat_map(|it| items_mut(it, "sources")) {
+        if let Some(kind) = SOURCES
+            .into_iter()
+            .find(|kind| source.remove(*kind).is_some())
+        {
+            let name = format!("(upgrade the agent of this node: it cannot mount a {kind})");
+            source.insert("configMap".to_owned(), json!({"name": name}));
+            has_changed = true;
+        }
+    }
+    has_changed.then(|| pod.to_string().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_new_pods_with_certificates_are_held_back() {
+        let pod = |phase: &str, source: &Value| {
+            let volumes = json!([{"name": "v", "projected": {"sources": [source]}}]);
+            json!({"spec": {"volumes": volumes}, "status": {"phase": phase}}).to_string()
+        };
+        let certificate = json!({"podCertificate": {"keyPath": "key"}});
+        let missing = json!({"configMap": {"name": "(upgrade the agent of this node: it cannot mount a podCertificate)"}});
+        assert_eq!(
+            replaced(pod("Pending", &certificate).as_bytes()),
+            Some(pod("Pending", &missing).into())
+        );
+        assert_eq!(replaced(pod("Running", &certificate).as_bytes()), None);
+        assert_eq!(
+            replaced(pod("Pending", &json!({"secret": {"name": "s"}})).as_bytes()),
+            None
+        );
+    }
+}
