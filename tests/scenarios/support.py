@@ -24,6 +24,7 @@ GROUPS = {
     "apps/v1": ("controllerrevisions", "daemonsets", "deployments", "replicasets", "statefulsets"),
     "authorization.k8s.io/v1": ("localsubjectaccessreviews",),
     "batch/v1": ("cronjobs", "jobs"),
+    "certificates.k8s.io/v1": ("podcertificaterequests",),
     "discovery.k8s.io/v1": ("endpointslices",),
     "policy/v1": ("poddisruptionbudgets",),
     "rbac.authorization.k8s.io/v1": ("rolebindings",),

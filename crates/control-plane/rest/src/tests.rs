@@ -416,7 +416,7 @@ async fn content_type_selects_the_patch_type() {
 async fn legacy_and_aggregated_discovery_are_served() {
     let client = Client::new().await;
     let version = client.get("/version", "*/*").await.json();
-    assert_eq!([&version["major"], &version["minor"]], ["1", "35"]);
+    assert_eq!([&version["major"], &version["minor"]], ["1", "37"]);
     assert_eq!(client.get_json("/api").await["kind"], "APIVersions");
     assert_eq!(client.get_json("/apis").await["kind"], "APIGroupList");
     assert_eq!(client.get_json("/apis/apps").await["name"], "apps");

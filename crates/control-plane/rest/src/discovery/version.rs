@@ -2,6 +2,7 @@
 
 use http::{HeaderMap, StatusCode};
 use kontiki_base::status::Status;
+use kontiki_kinds::version::{MINOR, VERSION};
 use serde_json::json;
 
 use crate::encoding::accept;
@@ -32,10 +33,10 @@ pub fn serve(build: BuildInfo, headers: &HeaderMap, query: &Query) -> Result<Res
     };
     let version = json!({
         "major": "1",
-        "minor": "35",
+        "minor": MINOR,
         "emulationMajor": "1",
-        "emulationMinor": "35",
-        "gitVersion": concat!("v1.35.0+kontiki.", env!("CARGO_PKG_VERSION")),
+        "emulationMinor": MINOR,
+        "gitVersion": format!("{VERSION}+kontiki.{}", env!("CARGO_PKG_VERSION")),
         "gitCommit": build.commit,
         "gitTreeState": build.tree_state,
         "buildDate": date,

@@ -20,7 +20,7 @@ use crate::commands::member::LOW_DISK_BYTES;
 use crate::preflight;
 
 /// The minor version of the Kubernetes API that Kontiki serves.
-const API_MINOR: u32 = 35;
+const API_MINOR: u32 = 37;
 /// The oldest kubectl that the tests accept.
 const OLDEST_KUBECTL_MINOR: u32 = 27;
 /// The free space below which the alert `KontikiDiskNearlyFull` fires.
