@@ -4,6 +4,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod apiserver_metrics;
 mod certificates;
 mod cp;
 mod drain;

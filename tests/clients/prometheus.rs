@@ -12,7 +12,7 @@ use kontiki_tests::repo_root;
 use serde_json::{Value, json};
 
 /// Runs promtool and asserts that it succeeds.
-fn promtool(args: &[&str], file: Option<&Path>, input: &str) {
+pub fn promtool(args: &[&str], file: Option<&Path>, input: &str) {
     let program = std::env::var("KONTIKI_PROMTOOL").unwrap_or_else(|_| "promtool".to_owned());
     let mut process = Command::new(program)
         .args(args)

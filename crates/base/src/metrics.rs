@@ -1,9 +1,10 @@
-//! All metrics, one line each. Their names appear nowhere else in the code.
+//! All metrics, one line each. Only those that are computed for a scrape are named elsewhere.
 //!
 //! Label values never come from URLs (see CVE-2020-8552). They come from fixed lists or from the names of API objects, and each
-//! family is limited in size. The flow control metrics have the same names as in Kubernetes.
+//! family is limited in size. Those without the prefix `kontiki_` have the same names and labels as in Kubernetes.
 
 mod family;
+mod requests;
 
 use std::fmt;
 use std::sync::atomic::AtomicU64;
@@ -19,6 +20,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::{MetricType, histogram};
 use prometheus_client::registry::Registry;
+pub use requests::Request;
 
 /// Upstream's buckets for the wait in flow control, in seconds.
 const WAIT_BUCKETS: [f64; 13] = [
@@ -28,6 +30,16 @@ const WAIT_BUCKETS: [f64; 13] = [
 const LATENCY_BUCKETS: [f64; 14] = [
     0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 10.0, 60.0,
 ];
+/// A part of upstream's buckets for requests, in seconds. The objectives of common alerts are 1, 5 and 30.
+const REQUEST_BUCKETS: [f64; 12] = [
+    0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 1.0, 2.0, 5.0, 10.0, 30.0, 60.0,
+];
+
+/// Upstream's buckets for the remaining life of certificates, in hours.
+const EXPIRY_BUCKETS_H: [f64; 14] = [
+    0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0,
+];
+
 /// The values of the label `verb`. The last one stands for all that are not listed.
 const VERBS: [&str; 9] = [
     "get",
@@ -122,6 +134,16 @@ impl Histogram {
         Self(histogram::Histogram::new(LATENCY_BUCKETS))
     }
 
+    fn request() -> Self {
+        Self(histogram::Histogram::new(REQUEST_BUCKETS))
+    }
+
+    fn expiry() -> Self {
+        Self(histogram::Histogram::new(
+            EXPIRY_BUCKETS_H.map(|hours| hours * 3600.0),
+        ))
+    }
+
     pub fn observe(&self, duration: Duration) {
         self.0.observe(duration.as_secs_f64());
     }
@@ -179,6 +201,26 @@ families! {
         "Latency of REST and gRPC requests, excluding long-running ones such as watches.",
     commit_duration Histogram::latency "kontiki_commit_duration_seconds" ["lane"]
         "Time from proposing a write until this replica has applied it.",
+    requests Metric::counter "apiserver_request_total" ["verb", "group", "version", "resource", "subresource", "scope", "component", "dry_run", "code"]
+        "Authenticated REST and gRPC requests, by the status code of their response.",
+    request_terminations Metric::counter "apiserver_request_terminations_total" ["verb", "group", "version", "resource", "subresource", "scope", "component", "code"]
+        "Requests that were rejected because of overload, or timed out.",
+    request_latency Histogram::request "apiserver_request_duration_seconds" ["verb", "group", "version", "resource", "subresource", "scope", "component", "dry_run"]
+        "Latency of requests that are not long-running.",
+    request_sli_latency Histogram::request "apiserver_request_sli_duration_seconds" ["verb", "group", "version", "resource", "subresource", "scope", "component"]
+        "Latency of requests that are not long-running, for service level objectives.",
+    client_certificate_expiry Histogram::expiry "apiserver_client_certificate_expiration_seconds" []
+        "Remaining life of the client certificates that requests were made with.",
+    api_service_unavailable Metric::gauge "aggregator_unavailable_apiservice" ["name"]
+        "1 if the aggregated API server of an APIService failed its last check.",
+    api_service_outages Metric::counter "aggregator_unavailable_apiservice_total" ["name", "reason"]
+        "Times that an aggregated API server became unavailable.",
+    queue_adds Metric::counter "workqueue_adds_total" ["name"]
+        "Keys added to a work queue.",
+    queue_depth Metric::gauge "workqueue_depth" ["name"]
+        "Keys that are ready in a work queue.",
+    queue_wait Histogram::latency "workqueue_queue_duration_seconds" ["name"]
+        "How long keys waited in a work queue.",
     flow_dispatched Metric::counter "apiserver_flowcontrol_dispatched_requests_total" ["priority_level", "flow_schema"]
         "Requests that flow control dispatched.",
     flow_rejected Metric::counter "apiserver_flowcontrol_rejected_requests_total" ["priority_level", "flow_schema", "reason"]

@@ -66,6 +66,9 @@ impl<M: EncodeMetric> Family<M> {
             return Ok(());
         };
         let mut encoder = super::describe(encoder, name, help, first.metric_type())?;
+        if self.label_names.is_empty() {
+            return first.encode(encoder);
+        }
         series
             .iter()
             .try_for_each(|(labels, metric)| metric.encode(encoder.encode_family(labels)?))

@@ -11,9 +11,11 @@ pub(crate) mod service_accounts;
 mod token_file;
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use bytes::Bytes;
+use kontiki_base::metrics::{FAMILIES, Histogram};
 use kontiki_base::status::{Reason, Status};
 pub use oidc::{ConfigError, OidcIssuers};
 pub use token_file::{Tokens, TokensError};
@@ -69,6 +71,9 @@ impl ApiServer {
     pub fn authenticate(&self, credentials: Credentials<'_>) -> Result<User, Status> {
         let unauthorized = || Status::new(Reason::Unauthorized, "Unauthorized");
         let from_cert = credentials.cert.map(|cert| self.user_of_checked_cert(cert));
+        if let Some(subject) = credentials.cert.and_then(|cert| cert.subject.as_ref()) {
+            subject.observe_expiry(self.now_unix_ms());
+        }
         let from_token = || {
             let token = credentials.bearer?.trim();
             let audiences = self.options().issuer.audiences();
@@ -144,6 +149,15 @@ pub fn user_of_cert(cert: &ClientCert, now_unix_ms: u64) -> Option<User> {
 }
 
 impl CertSubject {
+    fn observe_expiry(&self, now_unix_ms: u64) {
+        static EXPIRY: LazyLock<Arc<Histogram>> =
+            LazyLock::new(|| FAMILIES.client_certificate_expiry.with_labels(&[]));
+        let end_s = u64::try_from(*self.validity.end()).unwrap_or(0);
+        EXPIRY.observe(Duration::from_secs(
+            end_s.saturating_sub(now_unix_ms / 1000),
+        ));
+    }
+
     /// Takes the user name from the subject's CN, and the groups from its Os.
     fn read(der: &[u8]) -> Option<Self> {
         let (_, cert) = X509Certificate::from_der(der).ok()?;

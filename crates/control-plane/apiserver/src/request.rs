@@ -6,6 +6,7 @@
 pub(crate) mod body;
 pub(crate) mod consistency;
 pub(crate) mod decode;
+pub(crate) mod labels;
 pub(crate) mod selection;
 mod validation;
 

@@ -3,18 +3,35 @@
 
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use kontiki_base::limits;
+use kontiki_base::metrics::{FAMILIES, Histogram, Metric};
+use tokio::time::Instant;
 
 /// The initial and the maximum backoff after failures.
 const INITIAL_BACKOFF: Duration = Duration::from_millis(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 
+struct Metrics {
+    adds: Arc<Metric>,
+    depth: Arc<Metric>,
+    wait: Arc<Histogram>,
+}
+
+/// All controllers share one queue.
+static METRICS: LazyLock<Metrics> = LazyLock::new(|| Metrics {
+    adds: FAMILIES.queue_adds.with_labels(&["controllers"]),
+    depth: FAMILIES.queue_depth.with_labels(&["controllers"]),
+    wait: FAMILIES.queue_wait.with_labels(&["controllers"]),
+});
+
 /// All times are readings of the caller's monotonic clock.
 #[derive(Debug)]
 pub struct WorkQueue<K> {
-    ready: VecDeque<K>,
+    /// With the time since which they have been ready, for the metrics only.
+    ready: VecDeque<(K, Instant)>,
     queued: HashSet<K>,
     processing: HashSet<K>,
     delayed: BTreeSet<(Duration, K)>,
@@ -54,9 +71,15 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
         }
         self.queued.insert(key.clone());
         if !self.processing.contains(&key) {
-            self.ready.push_back(key);
+            self.push_ready(key);
         }
         true
+    }
+
+    fn push_ready(&mut self, key: K) {
+        self.ready.push_back((key, Instant::now()));
+        METRICS.adds.inc();
+        METRICS.depth.set(self.ready.len() as u64);
     }
 
     /// The number of queued keys, not counting delayed ones.
@@ -110,7 +133,9 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
 
     /// Takes the next key. The caller must call `done` after processing it.
     pub fn take(&mut self) -> Option<K> {
-        let key = self.ready.pop_front()?;
+        let (key, since) = self.ready.pop_front()?;
+        METRICS.wait.observe(since.elapsed());
+        METRICS.depth.set(self.ready.len() as u64);
         self.queued.remove(&key);
         self.processing.insert(key.clone());
         Some(key)
@@ -125,7 +150,7 @@ impl<K: Clone + Eq + Hash + Ord> WorkQueue<K> {
                     self.queued.remove(key);
                     self.add_at(key.clone(), until);
                 }
-                None => self.ready.push_back(key.clone()),
+                None => self.push_ready(key.clone()),
             }
         }
     }

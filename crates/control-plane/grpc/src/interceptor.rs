@@ -194,6 +194,11 @@ impl CallInterceptor {
         let start = tokio::time::Instant::now();
         let outcome = self.run_limited(context, attributes, call).await;
         observe_request(attributes.verb, start.elapsed());
+        let code = outcome
+            .as_ref()
+            .map_or_else(|status| status.reason.http_code(), |_| 200);
+        kontiki_apiserver::metric_labels(attributes.verb, attributes.target.as_ref())
+            .observe(code, Some(start.elapsed()));
         context.audit.complete_with(outcome.as_ref().map(|_| 200));
         if let Err(status) = &outcome {
             match status.reason {

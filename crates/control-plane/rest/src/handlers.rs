@@ -5,6 +5,7 @@ pub mod audit;
 pub mod dispatch;
 pub mod layers;
 pub mod logs;
+pub mod metrics;
 pub mod resource;
 
 use std::sync::Arc;

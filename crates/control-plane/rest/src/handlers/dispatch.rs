@@ -5,12 +5,11 @@ use std::sync::Arc;
 use axum::extract::Request;
 use http::{HeaderMap, Method, StatusCode, Uri};
 use kontiki_apiserver::Context;
-use kontiki_base::metrics::METRICS;
 use kontiki_base::status::{Reason, Status};
 
 use crate::discovery::{aggregated, openapi, openid, version};
 use crate::encoding::respond::{self, Response};
-use crate::handlers::{aggregation, resource};
+use crate::handlers::{aggregation, metrics, resource};
 use crate::routing::query::Query;
 use crate::routing::route::{ParsedRequest, Route};
 use crate::routing::{path, request_info};
@@ -127,11 +126,8 @@ async fn document(
         Route::Health(path) => Ok(health::serve(&state.checks, path, query).await),
         Route::Paths => discovery::paths(&state.api, &kinds, headers),
         Route::Version => version::serve(state.build, headers, query),
-        Route::Metrics => Ok(respond::with_body(
-            StatusCode::OK,
-            "text/plain; version=0.0.4; charset=utf-8",
-            METRICS.render().into(),
-        )),
+        Route::Metrics => Ok(metrics::serve()),
+        Route::HealthMetrics => Ok(metrics::serve_slis(&state.checks).await),
         Route::CoreVersions => state.discovery.core_versions(headers),
         Route::Groups => state.discovery.groups(&state.api, &kinds, headers),
         Route::Group(group) => discovery::group(&kinds, group, headers),

@@ -27,7 +27,7 @@ use kontiki_base::trace;
 use crate::encoding::accept;
 use crate::encoding::body::DrainingBody;
 use crate::encoding::respond::{self, Response};
-use crate::handlers::{audit, dispatch};
+use crate::handlers::{audit, dispatch, metrics};
 use crate::pages;
 use crate::routing::route::ParsedRequest;
 use crate::state::AppState;
@@ -135,15 +135,20 @@ async fn run_chain(
     // Before any step that can reject an authenticated request, so that rejections are audited too.
     let trail = audit::begin(state, id, &parts, &parsed, &mut context);
     let (verb, is_long_running) = (parsed.verb(&parts.method), parsed.is_long_running);
+    let labels = metrics::labels(&parsed, &parts);
     // After the audit record has begun, because it contains both users.
     let response = match impersonate(state, &parts.headers, &mut context) {
         // After the user is known, because flow control depends on it.
-        Ok(()) => with_flow_control(state, parsed, context, parts, body).await,
+        Ok(()) => with_flow_control(state, &parsed, context, parts, body).await,
         Err(status) => respond::status(&status),
     };
     if !is_long_running {
         observe_request(verb, start.elapsed());
     }
+    labels.observe(
+        response.status().as_u16(),
+        (!is_long_running).then(|| start.elapsed()),
+    );
     audit::finish(trail, response, is_long_running)
 }
 
@@ -202,7 +207,7 @@ fn impersonate(state: &AppState, headers: &HeaderMap, context: &mut Context) -> 
 
 async fn with_flow_control(
     state: &Arc<AppState>,
-    parsed: ParsedRequest,
+    parsed: &ParsedRequest,
     context: Context,
     parts: Parts,
     body: Body,
@@ -247,12 +252,12 @@ async fn with_flow_control(
 /// Innermost, so that a request is dropped when it times out, which releases its seat.
 async fn with_timeout(
     state: &Arc<AppState>,
-    parsed: ParsedRequest,
+    parsed: &ParsedRequest,
     context: Context,
     request: Request,
 ) -> Response {
     // Boxed, because it is large, and the futures around it are moved before they start.
-    let handler = Box::pin(dispatch::handle(state, &parsed, context, request));
+    let handler = Box::pin(dispatch::handle(state, parsed, context, request));
     if parsed.is_long_running {
         return handler.await;
     }

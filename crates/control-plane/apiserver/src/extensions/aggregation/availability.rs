@@ -10,6 +10,7 @@ use http::Request;
 use http::header::{ACCEPT, HeaderValue};
 use http_body_util::{BodyExt as _, Full};
 use kontiki_base::limits;
+use kontiki_base::metrics::{FAMILIES, Metric};
 use kontiki_kinds::extensions::api_service::{KIND, available_condition};
 use kontiki_scheme::kind::Subresource;
 use kontiki_state::Interest;
@@ -36,6 +37,21 @@ struct Availability {
     is_available: bool,
     reason: &'static str,
     message: String,
+}
+
+impl Availability {
+    /// Updates the metrics of an APIService, and returns its gauge.
+    fn observe(&self, name: &str) -> Arc<Metric> {
+        let unavailable = FAMILIES.api_service_unavailable.with_labels(&[name]);
+        if !self.is_available && unavailable.get() == 0 {
+            FAMILIES
+                .api_service_outages
+                .with_labels(&[name, self.reason])
+                .inc();
+        }
+        unavailable.set(u64::from(!self.is_available));
+        unavailable
+    }
 }
 
 impl ApiServer {
@@ -76,14 +92,18 @@ impl ApiServer {
         self.prune_caches(&delegations);
         let checks = delegations.iter().map(|delegation| async move {
             let availability = self.probe(delegation).await;
+            let unavailable = availability.observe(&delegation.name);
             if availability.is_available {
                 let _ = tokio::time::timeout(TIMEOUT, self.refresh_openapi(delegation)).await;
             }
             if is_writer && let Err(error) = self.update_condition(delegation, &availability).await {
                 tracing::warn!(apiservice = delegation.name, %error, "failed to update the APIService's condition");
             }
+            unavailable
         });
-        join_all(checks).await;
+        // The gauges that are not held belong to APIServices that are gone.
+        let _gauges = join_all(checks).await;
+        FAMILIES.api_service_unavailable.remove_unused();
     }
 
     fn prune_caches(&self, existing: &[Delegation]) {

@@ -1,0 +1,172 @@
+//! `/metrics` and `/metrics/slis`, and the labels by which REST requests are counted.
+
+use std::fmt::Write as _;
+
+use http::header::CONTENT_TYPE;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use kontiki_apiserver::metric_labels;
+use kontiki_base::metrics::{METRICS, Request};
+use kontiki_kinds::version::{MINOR, VERSION};
+
+use crate::encoding::respond::{self, Response};
+use crate::health::Check;
+use crate::routing::route::ParsedRequest;
+
+/// The unit of CPU times in /proc, on every architecture that Linux reports them for.
+const TICKS_PER_SECOND: f64 = 100.0;
+
+pub(super) fn labels<'a>(parsed: &'a ParsedRequest, parts: &Parts) -> Request<'a> {
+    let target = parsed.target();
+    let mut labels = metric_labels(parsed.verb(&parts.method), target);
+    let content_type = parts.headers.get(CONTENT_TYPE);
+    if parts.method == Method::PATCH
+        && content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/apply-patch"))
+    {
+        labels.verb = "APPLY";
+    }
+    if target.is_none() && parsed.is_long_running {
+        labels.verb = "WATCH";
+    }
+    labels.is_dry_run = parsed.query.get("dryRun") == Some("All");
+    labels
+}
+
+fn respond(text: String) -> Response {
+    respond::with_body(
+        StatusCode::OK,
+        "text/plain; version=0.0.4; charset=utf-8",
+        text.into(),
+    )
+}
+
+/// Appends a metric with the samples `(labels, value)`.
+fn write(
+    text: &mut String,
+    [name, kind, help]: [&str; 3],
+    samples: impl IntoIterator<Item = (String, f64)>,
+) {
+    // Writing to a string cannot fail.
+    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+    for (labels, value) in samples {
+        let _ = writeln!(text, "{name}{labels} {value}");
+    }
+}
+
+/// All metrics of this process.
+pub(crate) fn serve() -> Response {
+    let mut text = METRICS.render();
+    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let n_tasks = tokio::runtime::Handle::current()
+        .metrics()
+        .num_alive_tasks();
+    for (description, value) in [
+        (
+            [
+                "process_cpu_seconds_total",
+                "counter",
+                "CPU time of this process.",
+            ],
+            cpu_seconds(&read("/proc/self/stat")),
+        ),
+        (
+            [
+                "process_resident_memory_bytes",
+                "gauge",
+                "Resident memory of this process.",
+            ],
+            resident_bytes(&read("/proc/self/status")),
+        ),
+        (
+            [
+                "go_goroutines",
+                "gauge",
+                "Tasks of the API server, which are what goroutines are in Go.",
+            ],
+            Some(n_tasks as f64),
+        ),
+    ] {
+        write(
+            &mut text,
+            description,
+            value.map(|value| (String::new(), value)),
+        );
+    }
+    let labels = format!(
+        "{{major=\"1\",minor=\"{MINOR}\",git_version=\"{VERSION}+kontiki.{}\"}}",
+        env!("CARGO_PKG_VERSION")
+    );
+    write(
+        &mut text,
+        [
+            "kubernetes_build_info",
+            "gauge",
+            "1, with the version in its labels.",
+        ],
+        [(labels, 1.0)],
+    );
+    respond(text)
+}
+
+/// The results of the health checks.
+pub(super) async fn serve_slis(checks: &[Check]) -> Response {
+    let mut results = vec![("ping", true, true)];
+    for check in checks {
+        results.push((check.name, check.live, (check.run)().await.is_ok()));
+    }
+    let mut samples = Vec::new();
+    for (name, is_live, has_passed) in results {
+        for endpoint in ["healthz", "readyz"]
+            .into_iter()
+            .chain(is_live.then_some("livez"))
+        {
+            samples.push((
+                format!("{{name=\"{name}\",type=\"{endpoint}\"}}"),
+                f64::from(has_passed),
+            ));
+        }
+    }
+    let mut text = String::new();
+    write(
+        &mut text,
+        [
+            "kubernetes_healthcheck",
+            "gauge",
+            "1 if a health check passes.",
+        ],
+        samples,
+    );
+    respond(text)
+}
+
+fn cpu_seconds(stat: &str) -> Option<f64> {
+    // The program's name comes before these fields, in parentheses, and may contain anything.
+    let mut fields = stat.rsplit_once(')')?.1.split_whitespace().skip(11);
+    let mut ticks = || fields.next()?.parse::<f64>().ok();
+    Some((ticks()? + ticks()?) / TICKS_PER_SECOND)
+}
+
+fn resident_bytes(status: &str) -> Option<f64> {
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("VmRSS:"))?;
+    Some(line.split_whitespace().next()?.parse::<f64>().ok()? * 1024.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usage_is_read_from_proc() {
+        assert_eq!(
+            cpu_seconds("7 (a) b) S 1 7 7 0 -1 4194560 90 0 0 0 250 50 9 9 20 0"),
+            Some(3.0)
+        );
+        assert_eq!(
+            resident_bytes("VmHWM:\t 9 kB\nVmRSS:\t    2 kB\n"),
+            Some(2048.0)
+        );
+        assert_eq!((cpu_seconds(""), resident_bytes("")), (None, None));
+    }
+}
