@@ -25,6 +25,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         prepare_create: |template| with_claim(template, claim::drop_disabled),
         prepare_update: |new, _| with_claim(new, claim::drop_disabled),
         validate,
+        warnings: |new, _| claim::warnings(new, "/spec/spec"),
         ..Hooks::NONE
     },
     ..BuiltIn::new::<ResourceClaimTemplate>()
@@ -58,7 +59,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         &metadata_path.child("labels"),
         metadata.labels.as_ref(),
     );
-    let devices = spec.spec.devices.unwrap_or_default();
+    let devices = spec.spec.and_then(|it| it.devices).unwrap_or_default();
     let claim_path = SPEC.child("spec");
     claim::validate(&mut errors, &claim_path.child("devices"), &devices);
     errors.0
