@@ -7,6 +7,7 @@
 //! This crate does no I/O and reads neither a clock nor the store. Objects are `serde_json::Value`s; the `k8s_openapi` types are
 //! only used internally. Validation messages and warnings match upstream's exactly.
 
+mod addresses;
 pub mod admissionregistration;
 pub mod apps;
 pub mod auth;

@@ -1,15 +1,16 @@
 //! Endpoints (upstream `pkg/registry/core/endpoint`, `ValidateEndpoints`).
 //!
-//! The validation of addresses and ports is shared with EndpointSlice.
-
-use std::net::IpAddr;
+//! The validation of ports is shared with EndpointSlice.
 
 use k8s_openapi::api::core::v1::Endpoints;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::meta::object_mut;
-use kontiki_apimachinery::names;
+use kontiki_apimachinery::{ip, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
+
+use crate::addresses::validate_endpoint_ip;
 
 const PROTOCOLS: &[&str] = &["SCTP", "TCP", "UDP"];
 const MAX_SHOWN: usize = 3;
@@ -32,6 +33,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     hooks: Hooks {
         default,
         validate,
+        warnings,
         row,
         ..Hooks::NONE
     },
@@ -97,75 +99,36 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_address(address: &Value, path: &str) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    let ip_path = format!("{path}.ip");
-    errors.extend(validate_ip(text(address, "ip"), &ip_path));
+    let mut errors = Errors::default();
+    validate_endpoint_ip(
+        &mut errors,
+        Path::root(path).child("ip"),
+        text(address, "ip"),
+    );
+    let mut errors = errors.0;
     let host = text(address, "hostname");
     if !host.is_empty() {
         let path = format!("{path}.hostname");
         errors.extend(FieldError::check(&path, host, names::dns1123_label));
     }
-    let node = text(address, "nodeName");
-    if !node.is_empty() {
+    if let Some(node) = address["nodeName"].as_str() {
         let path = format!("{path}.nodeName");
         errors.extend(FieldError::check(&path, node, names::dns1123_subdomain));
     }
     errors
 }
 
-/// Validates an endpoint's IP, which may not be unspecified, loopback or link-local.
-pub(crate) fn validate_ip(text: &str, path: &str) -> Vec<FieldError> {
-    let Ok(address) = text.parse::<IpAddr>() else {
-        let detail = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
-        return vec![FieldError::invalid(path, text, detail)];
-    };
-    let (link_local, link_local_multicast) = match address {
-        IpAddr::V4(address) => (
-            address.is_link_local(),
-            matches!(address.octets(), [224, 0, 0, _]),
-        ),
-        IpAddr::V6(address) => (
-            address.is_unicast_link_local(),
-            address.segments()[0] & 0xff0f == 0xff02,
-        ),
-    };
-    let rules = [
-        (
-            address.is_unspecified(),
-            "may not be unspecified (0.0.0.0 or ::)",
-        ),
-        (
-            address.is_loopback(),
-            "may not be in the loopback range (127.0.0.0/8, ::1/128)",
-        ),
-        (
-            link_local,
-            "may not be in the link-local range (169.254.0.0/16, fe80::/10)",
-        ),
-        (
-            link_local_multicast,
-            "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)",
-        ),
-    ];
-    rules
-        .into_iter()
-        .filter(|(is_violated, _)| *is_violated)
-        .map(|(_, detail)| FieldError::invalid(path, text, detail))
-        .collect()
-}
-
 /// Validates a port's `protocol` and `appProtocol`.
 pub(crate) fn validate_protocol(port: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let protocol = text(port, "protocol");
-    if protocol.is_empty() {
+    if port["protocol"].is_null() {
         errors.push(FieldError::required(format!("{path}.protocol"), ""));
     } else if !PROTOCOLS.contains(&protocol) {
         let field = format!("{path}.protocol");
         errors.push(FieldError::not_supported(field, protocol, PROTOCOLS));
     }
-    let app = text(port, "appProtocol");
-    if !app.is_empty() {
+    if let Some(app) = port["appProtocol"].as_str() {
         let path = format!("{path}.appProtocol");
         errors.extend(FieldError::check(&path, app, names::qualified_name));
     }
@@ -180,6 +143,19 @@ pub(crate) fn truncated_list(items: &[String], otherwise: &str) -> String {
         count if count > MAX_SHOWN => format!("{list} + {} more...", count - MAX_SHOWN),
         _ => list,
     }
+}
+
+fn warnings(endpoints: &Value, _: Option<&Value>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (i, subset) in items(endpoints, "subsets").iter().enumerate() {
+        for list in ["addresses", "notReadyAddresses"] {
+            for (j, address) in items(subset, list).iter().enumerate() {
+                let path = format!("subsets[{i}].{list}[{j}].ip");
+                warnings.extend(ip::warnings(&path, text(address, "ip")));
+            }
+        }
+    }
+    warnings
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {

@@ -14,7 +14,8 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
-use crate::validation::decode_new;
+use crate::addresses::validate_cidr;
+use crate::validation::{SPEC, decode_new};
 
 const STATUS: Path<'static> = Path::root("status");
 const EFFECTS: &[&str] = &["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -54,6 +55,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         admit,
         validate,
         validate_status: |new, old| validate_status(new, Some(old)),
+        warnings,
         row,
         fields,
         ..Hooks::NONE
@@ -63,6 +65,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 
 fn default(object: &mut Value) {
     if let Some(Value::Object(spec)) = object.get_mut("spec") {
+        // Dynamic kubelet configuration was removed, and upstream drops its fields.
+        spec.remove("configSource");
         let first = spec.get("podCIDRs").and_then(|list| list.get(0)).cloned();
         match (spec.get("podCIDR").cloned(), first) {
             // If they differ, the legacy `podCIDR` wins, because old clients only know that field.
@@ -74,6 +78,9 @@ fn default(object: &mut Value) {
             }
             _ => {}
         }
+    }
+    if let Some(Value::Object(status)) = object.get_mut("status") {
+        status.remove("config");
     }
     if let Some(status) = object.get_mut("status")
         && status.get("allocatable").is_none()
@@ -194,33 +201,26 @@ fn validate_pod_cidrs(node: &Value) -> Vec<FieldError> {
         .iter()
         .filter_map(Value::as_str)
         .collect();
-    let mut errors = Vec::new();
-    for (idx, cidr) in cidrs.iter().enumerate() {
-        if !is_cidr(cidr) {
-            let detail = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
-            let field = format!("spec.podCIDRs[{idx}]");
-            errors.push(FieldError::invalid(field, cidr, detail));
-        }
+    let mut errors = Errors::default();
+    for (path, cidr) in SPEC.child("podCIDRs").items(&cidrs) {
+        validate_cidr(&mut errors, path, cidr);
     }
     let families: Vec<bool> = cidrs.iter().map(|cidr| cidr.contains(':')).collect();
-    if cidrs.len() > 2 || matches!(families[..], [one, two] if one == two) {
+    let is_malformed = !errors.0.is_empty();
+    if cidrs.len() > 2 || matches!(families[..], [one, two] if one == two || is_malformed) {
         let detail = "may specify no more than one CIDR for each IP family";
         errors.push(FieldError::invalid("spec.podCIDRs", &cidrs, detail));
     }
-    errors
+    errors.0
 }
 
-fn is_cidr(text: &str) -> bool {
-    let Some((address, length)) = text.split_once('/') else {
-        return false;
-    };
-    let Ok(address) = address.parse::<std::net::IpAddr>() else {
-        return false;
-    };
-    let max_length = if address.is_ipv4() { 32 } else { 128 };
-    length
-        .parse::<u32>()
-        .is_ok_and(|length| length <= max_length)
+fn warnings(node: &Value, _: Option<&Value>) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if !text(node, "/spec/externalID").is_empty() {
+        let warning = "spec.externalID: this field is deprecated, and is unused by Kubernetes";
+        warnings.push(warning.to_owned());
+    }
+    warnings
 }
 
 fn row(object: &Value, _: u64) -> Vec<Value> {

@@ -28,7 +28,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     subresources: &[Subresource::Proxy, Subresource::Status],
     columns: COLUMNS,
     selectable: &["spec.clusterIP", "spec.type"],
-    name_rule: names::name_is_dns1035_label,
+    name_rule: names::name_is_dns_label,
     create_on_update: true,
     returns_deleted: true,
     hooks: Hooks {
@@ -112,6 +112,11 @@ pub fn is_externally_accessible(service: &Value) -> bool {
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    // Upstream checks these before it allocates addresses, and reports nothing else if they are wrong.
+    let errors = addresses::validate(new, old);
+    if !errors.is_empty() {
+        return errors;
+    }
     let mut errors = old.map_or_else(Vec::new, |old| update::validate(new, old));
     errors.extend(validate::validate(new, old));
     errors

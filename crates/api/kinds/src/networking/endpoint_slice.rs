@@ -5,12 +5,14 @@ use std::net::IpAddr;
 
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::meta::object_mut;
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
-use crate::core::endpoints::{items, text, truncated_list, validate_ip, validate_protocol};
+use crate::addresses::validate_endpoint_ip;
+use crate::core::endpoints::{items, text, truncated_list, validate_protocol};
 
 const ADDRESS_TYPES: &[&str] = &["FQDN", "IPv4", "IPv6"];
 const MAX_ENDPOINTS: usize = 1000;
@@ -41,6 +43,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     hooks: Hooks {
         default,
         validate,
+        warnings,
         row,
         ..Hooks::NONE
     },
@@ -53,6 +56,13 @@ fn default(object: &mut Value) {
         let port = object_mut(port);
         port.entry("name").or_insert_with(|| "".into());
         port.entry("protocol").or_insert_with(|| "TCP".into());
+    }
+    // Only the removed beta version could write this field.
+    let endpoints = object.get_mut("endpoints").and_then(Value::as_array_mut);
+    for endpoint in endpoints.into_iter().flatten() {
+        if let Some(endpoint) = endpoint.as_object_mut() {
+            endpoint.remove("deprecatedTopology");
+        }
     }
 }
 
@@ -108,21 +118,43 @@ fn validate_endpoints(endpoints: &[Value], address_type: &str) -> Vec<FieldError
 }
 
 fn validate_address(address: &str, address_type: &str, path: &str) -> Vec<FieldError> {
-    let validate_family = |is_family: fn(&IpAddr) -> bool, detail: &str| {
-        let mut errors = validate_ip(address, path);
-        if address.parse().is_ok_and(|address| !is_family(&address)) {
-            errors.push(FieldError::invalid(path, address, detail));
-        }
-        errors
-    };
+    let (mut errors, path) = (Errors::default(), Path::root(path));
     match address_type {
-        "IPv4" => validate_family(IpAddr::is_ipv4, "must be an IPv4 address"),
-        "IPv6" => validate_family(IpAddr::is_ipv6, "must be an IPv6 address"),
-        "FQDN" => {
-            let messages = names::dns1123_subdomain(address.trim_end_matches('.'));
-            FieldError::invalid_each(path, address, messages)
+        "IPv4" | "IPv6" => {
+            let parsed = validate_endpoint_ip(&mut errors, path, address);
+            if parsed.is_some_and(|parsed| parsed.is_ipv4() != (address_type == "IPv4")) {
+                errors.invalid(path, address, format!("must be an {address_type} address"));
+            } else if let Some(IpAddr::V6(parsed)) = parsed
+                && parsed.to_string() != address
+            {
+                errors.invalid(
+                    path,
+                    address,
+                    format!("must be in canonical form (\"{parsed}\")"),
+                );
+            }
         }
-        _ => Vec::new(),
+        "FQDN" => validate_domain_name(&mut errors, path, address),
+        _ => {}
+    }
+    errors.0
+}
+
+fn validate_domain_name(errors: &mut Errors, path: Path<'_>, name: &str) {
+    if name.is_empty() {
+        return errors.required(path, "");
+    }
+    let name = name.strip_suffix('.').unwrap_or(name);
+    let messages = names::dns1123_subdomain(name);
+    if !messages.is_empty() {
+        errors.invalid(path, name, messages.join(","));
+    } else if !name.contains('.') {
+        let detail = "should be a domain with at least two segments separated by dots";
+        errors.invalid(path, name, detail);
+    } else {
+        for label in name.split('.') {
+            errors.check(path, label, names::dns1123_label);
+        }
     }
 }
 
@@ -136,7 +168,10 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
             errors.extend(FieldError::check(&format!("{path}.{field}"), value, rule));
         }
     }
-    for hints in ["forZones", "forNodes"] {
+    for (hints, rule) in [
+        ("forZones", names::label_value as fn(&str) -> Vec<String>),
+        ("forNodes", names::dns1123_subdomain),
+    ] {
         let list = endpoint
             .get("hints")
             .map_or(&[][..], |item| items(item, hints));
@@ -152,7 +187,7 @@ fn validate_details(endpoint: &Value, path: &str) -> Vec<FieldError> {
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(&path, name));
             }
-            errors.extend(FieldError::check(&path, name, names::label_value));
+            errors.extend(FieldError::check(&path, name, rule));
         }
     }
     errors
@@ -179,10 +214,18 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
     errors
 }
 
+fn warnings(slice: &Value, _: Option<&Value>) -> Vec<String> {
+    if text(slice, "addressType") == "FQDN" {
+        return vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()];
+    }
+    Vec::new()
+}
+
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let ports = items(object, "ports").iter().map(|port| {
         let number = port.get("port").and_then(Value::as_i64);
-        number.map_or_else(|| "*".to_owned(), |number| number.to_string())
+        let name = port.get("name").and_then(Value::as_str).unwrap_or("*");
+        number.map_or_else(|| name.to_owned(), |number| number.to_string())
     });
     let addresses = items(object, "endpoints")
         .iter()

@@ -16,6 +16,7 @@ use kontiki_apimachinery::{ip, label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::{Value, json};
 
+use crate::addresses;
 use crate::validation::{SPEC, decode_new, invalid_row, is_empty_list};
 
 const PROTOCOLS: &[&str] = &["TCP", "UDP", "SCTP"];
@@ -190,7 +191,7 @@ fn validate_ip_block(
         if old_cidrs.contains(text) {
             Cidr::parse(text)
         } else {
-            ip::validate_legacy_cidr(errors, path, text)
+            addresses::validate_cidr(errors, path, text)
         }
     };
     let cidr_path = path.child("cidr");
@@ -210,19 +211,16 @@ fn validate_ip_block(
     }
 }
 
-fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
-    let old_cidrs: BTreeSet<&str> = old.into_iter().flat_map(cidrs).collect();
+fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
     let mut warnings = Vec::new();
     for (path, block) in ip_blocks(new) {
-        let mut warn = |path: String, network: &str| {
-            if !old_cidrs.contains(network) {
-                warnings.extend(ip::cidr_warnings(&path, network));
-            }
-        };
-        warn(format!("{path}.cidr"), text(block, "/cidr"));
+        warnings.extend(ip::cidr_warnings(
+            &format!("{path}.cidr"),
+            text(block, "/cidr"),
+        ));
         for (i, network) in list(block, "/except").iter().enumerate() {
             let network = network.as_str().unwrap_or_default();
-            warn(format!("{path}.except[{i}]"), network);
+            warnings.extend(ip::cidr_warnings(&format!("{path}.except[{i}]"), network));
         }
     }
     warnings
@@ -304,17 +302,16 @@ mod tests {
     }
 
     #[test]
-    fn ambiguous_cidr_warns_only_when_added() {
+    fn stored_ambiguous_cidr_warns() {
         let mut policy = policy();
         policy["spec"]["ingress"][0]["from"][0]["ipBlock"]["cidr"] = json!("10.0.0.1/16");
         assert_eq!(
-            warnings(&policy, None),
+            warnings(&policy, Some(&policy)),
             [
                 "spec.ingress[0].from[0].ipBlock.cidr: CIDR value \"10.0.0.1/16\" is ambiguous in this context \
                  (should be \"10.0.0.0/16\" or \"10.0.0.1/32\"?)"
             ]
         );
-        assert_eq!(warnings(&policy, Some(&policy)), [""; 0]);
     }
 
     #[test]

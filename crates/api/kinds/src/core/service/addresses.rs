@@ -1,16 +1,26 @@
-//! Validation of a Service's cluster IPs and external IPs.
+//! Validation of a Service's cluster IPs and IP families.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::ServiceSpec;
-use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
-use kontiki_apimachinery::names;
+use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::field_path::{Errors, OrEmpty};
+use serde_json::Value;
 
-use crate::validation::SPEC;
+use crate::addresses::validate_ip;
+use crate::validation::{SPEC, decode_new};
 
 /// Validates `clusterIP`, `clusterIPs`, `ipFamilies` and `ipFamilyPolicy`.
-pub fn validate(errors: &mut Errors, spec: &ServiceSpec) {
+pub fn validate(service: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let mut errors = Errors::default();
+    if let Some(spec) = decode_new(&mut errors, service, old, "/spec") {
+        validate_spec(&mut errors, &spec);
+    }
+    errors.0
+}
+
+fn validate_spec(errors: &mut Errors, spec: &ServiceSpec) {
     if spec.type_.or_empty() == "ExternalName" {
         return;
     }
@@ -46,7 +56,7 @@ pub fn validate(errors: &mut Errors, spec: &ServiceSpec) {
                 errors.invalid(path, ips, "'None' must be the first and only value");
             }
         } else {
-            names::validate_ip(errors, path.index(i), address);
+            validate_ip(errors, path.index(i), address);
         }
     }
     if ips.len() > 2 {
@@ -68,38 +78,10 @@ fn validate_ips_match_families(errors: &mut Errors, ips: &[String], families: &[
         errors.invalid(path, ips, detail);
     }
     for (i, (address, family)) in ips.iter().zip(families).enumerate() {
-        if address != "None" && is_v6(address) != (family == "IPv6") {
+        let other = if is_v6(address) { "IPv4" } else { "IPv6" };
+        if address != "None" && family == other {
             let detail = format!("expected an {family} value as indicated by `ipFamilies[{i}]`");
             errors.invalid(path.index(i), address.as_str(), detail);
         }
-    }
-}
-
-/// Validates an external address, which must be routable.
-pub fn validate_external_ip(errors: &mut Errors, path: Path<'_>, address: &str) {
-    let error_count = errors.0.len();
-    names::validate_ip(errors, path, address);
-    let Ok(ip) = address.parse::<IpAddr>() else {
-        return;
-    };
-    debug_assert_eq!(errors.0.len(), error_count);
-    if ip.is_unspecified() {
-        errors.invalid(path, address, format!("may not be unspecified ({address})"));
-    }
-    if ip.is_loopback() {
-        let detail = "may not be in the loopback range (127.0.0.0/8, ::1/128)";
-        errors.invalid(path, address, detail);
-    }
-    let (link_local, link_local_multicast) = match ip {
-        IpAddr::V4(v4) => (v4.is_link_local(), v4.octets()[..3] == [224, 0, 0]),
-        IpAddr::V6(v6) => (v6.is_unicast_link_local(), v6.segments()[0] == 0xff02),
-    };
-    if link_local {
-        let detail = "may not be in the link-local range (169.254.0.0/16, fe80::/10)";
-        errors.invalid(path, address, detail);
-    }
-    if link_local_multicast {
-        let detail = "may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)";
-        errors.invalid(path, address, detail);
     }
 }

@@ -7,6 +7,7 @@ use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::{ip, names};
 use serde_json::Value;
 
+use crate::addresses::validate_ip;
 use crate::validation::decode_new;
 
 const INGRESS: Path<'static> = Path::root("status.loadBalancer.ingress");
@@ -30,7 +31,7 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
             ingress_point.hostname.or_empty(),
         );
         if !address.is_empty() {
-            ip::validate_legacy(&mut errors, path.child("ip"), address);
+            validate_ip(&mut errors, path.child("ip"), address);
         }
         let mode_path = path.child("ipMode");
         match ingress_point.ip_mode.as_deref() {

@@ -44,6 +44,11 @@ pub fn default(service: &mut Value) {
     }
     if spec["type"] != "ExternalName" {
         default_if_null(spec, "internalTrafficPolicy", "Cluster");
+    } else if let Some("Cluster" | "Local") =
+        spec.get("internalTrafficPolicy").and_then(Value::as_str)
+    {
+        // Upstream accepts the field for this type, but never returns it.
+        spec.remove("internalTrafficPolicy");
     }
     if spec["type"] == "LoadBalancer" {
         default_if_null(spec, "allocateLoadBalancerNodePorts", true);

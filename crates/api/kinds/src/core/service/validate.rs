@@ -10,13 +10,16 @@ use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use serde_json::{Value, json};
 
-use super::{addresses, is_externally_accessible, needs_health_check_node_port};
+use super::{is_externally_accessible, needs_cluster_ip, needs_health_check_node_port};
+use crate::addresses::{validate_cidr, validate_endpoint_ip};
 use crate::pod_spec::handlers;
 use crate::validation::{SPEC, decode_new};
 
 const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated predecessor of [`TOPOLOGY_MODE`].
 const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+/// The predecessor of `spec.loadBalancerSourceRanges`.
+const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 const LOAD_BALANCER_ONLY: &str = "may only be used when `type` is 'LoadBalancer'";
 const MAX_AFFINITY_SECONDS: i32 = 86_400;
@@ -48,16 +51,15 @@ pub fn validate(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     names::validate_label_map(&mut errors, &SPEC.child("selector"), spec.selector.as_ref());
     validate_session_affinity(&mut errors, &spec);
-    addresses::validate(&mut errors, &spec);
     for (path, address) in SPEC
         .child("externalIPs")
         .items(spec.external_ips.or_empty())
     {
-        addresses::validate_external_ip(&mut errors, path, address);
+        validate_endpoint_ip(&mut errors, path, address);
     }
     errors.one_of(SPEC.child("type"), spec.type_.or_empty(), TYPES);
     validate_unique_ports(&mut errors, &spec);
-    validate_load_balancer(&mut errors, &spec);
+    validate_load_balancer(&mut errors, meta, &spec);
     validate_traffic(&mut errors, object, &spec);
     errors.0
 }
@@ -170,7 +172,7 @@ fn validate_session_affinity(errors: &mut Errors, spec: &ServiceSpec) {
     }
 }
 
-fn validate_load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
+fn validate_load_balancer(errors: &mut Errors, meta: Meta<'_>, spec: &ServiceSpec) {
     let is_load_balancer = spec.type_.or_empty() == "LoadBalancer";
     let ranges = spec.load_balancer_source_ranges.or_empty();
     let path = SPEC.child("LoadBalancerSourceRanges");
@@ -178,7 +180,19 @@ fn validate_load_balancer(errors: &mut Errors, spec: &ServiceSpec) {
         errors.forbidden(path, LOAD_BALANCER_ONLY);
     }
     for (i, range) in ranges.iter().enumerate() {
-        names::validate_cidr(errors, path.index(i), range.trim());
+        validate_cidr(errors, path.index(i), range.trim());
+    }
+    if let Some(annotated) = meta.annotation(SOURCE_RANGES).filter(|_| ranges.is_empty()) {
+        let path = Path::root("metadata.annotations");
+        let path = path.key(SOURCE_RANGES);
+        if !is_load_balancer {
+            errors.forbidden(path, LOAD_BALANCER_ONLY);
+        }
+        if !annotated.trim().is_empty() {
+            for range in annotated.split(',') {
+                validate_cidr(errors, path, range.trim());
+            }
+        }
     }
     match spec.allocate_load_balancer_node_ports {
         Some(_) if !is_load_balancer => {
@@ -223,7 +237,7 @@ fn validate_traffic(errors: &mut Errors, object: &Value, spec: &ServiceSpec) {
     }
     let path = SPEC.child("internalTrafficPolicy");
     match spec.internal_traffic_policy.as_deref() {
-        None if spec.type_.or_empty() != "ExternalName" => errors.required(path, ""),
+        None if needs_cluster_ip(object) => errors.required(path, ""),
         policy => errors.one_of_if_set(path, policy, policies),
     }
     let distributions = &["PreferClose", "PreferSameNode", "PreferSameZone"];

@@ -1,5 +1,5 @@
 //! Upstream's warnings about Services (`pkg/api/service/warnings.go`): addresses that later versions will reject, and fields
-//! that have no effect on headless Services.
+//! that have no effect or are deprecated.
 
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::json::{list, text};
@@ -29,6 +29,25 @@ pub fn warnings(service: &Value, _: Option<&Value>) -> Vec<String> {
     let balancer = text(service, "/spec/loadBalancerIP");
     warnings.extend(ip::warnings("spec.loadBalancerIP", balancer));
     warnings.extend(each("loadBalancerSourceRanges", ip::cidr_warnings));
+    let is_external = text(service, "/spec/type") == "ExternalName";
+    for (applies, warning) in [
+        (
+            is_external && !list(service, "/spec/externalIPs").is_empty(),
+            r#"spec.externalIPs is ignored when spec.type is "ExternalName""#,
+        ),
+        (
+            !is_external && !text(service, "/spec/externalName").is_empty(),
+            r#"spec.externalName is ignored when spec.type is not "ExternalName""#,
+        ),
+        (
+            text(service, "/spec/trafficDistribution") == "PreferClose",
+            r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#,
+        ),
+    ] {
+        if applies {
+            warnings.push(warning.to_owned());
+        }
+    }
     warnings
 }
 
@@ -49,7 +68,7 @@ fn ignored_headless_fields(service: &Value) -> Vec<String> {
     fields
         .into_iter()
         .filter(|(_, is_set)| *is_set)
-        .map(|(field, _)| format!("spec.{field} is ignored when spec.clusterIP is \"None\""))
+        .map(|(field, _)| format!("spec.{field} is ignored for headless services"))
         .collect()
 }
 
@@ -66,8 +85,8 @@ mod tests {
         assert_eq!(
             warnings(&headless, None),
             [
-                "spec.externalIPs is ignored when spec.clusterIP is \"None\"",
-                "spec.SessionAffinity is ignored when spec.clusterIP is \"None\"",
+                "spec.externalIPs is ignored for headless services",
+                "spec.SessionAffinity is ignored for headless services",
                 "spec.externalIPs[0]: non-standard IP address \"010.0.0.1\" will be considered invalid in a future \
                  Kubernetes release: use \"10.0.0.1\"",
             ]

@@ -12,6 +12,7 @@ use kontiki_apimachinery::{ip, names};
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
+use crate::addresses;
 use crate::validation::{SPEC, decode_new};
 
 const PATH_TYPES: &[&str] = &["Exact", "ImplementationSpecific", "Prefix"];
@@ -55,7 +56,7 @@ pub fn validate_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let list_path = Path::root("status.loadBalancer.ingress");
     for (path, point) in list_path.items(status.ingress.or_empty()) {
         if let Some(address) = point.ip.as_deref().filter(|address| !address.is_empty()) {
-            ip::validate_legacy(&mut errors, path.child("ip"), address);
+            addresses::validate_ip(&mut errors, path.child("ip"), address);
         }
         if let Some(name) = point.hostname.as_deref().filter(|name| !name.is_empty()) {
             let path = path.child("hostname");
@@ -152,7 +153,7 @@ fn validate_backend(errors: &mut Errors, path: &Path<'_>, backend: &IngressBacke
 fn validate_service(errors: &mut Errors, path: &Path<'_>, service: &IngressServiceBackend) {
     let name_path = path.child("service.name");
     let name = service.name.as_str();
-    errors.check_required(name_path, name, names::dns1035_label);
+    errors.check_required(name_path, name, names::dns1123_label);
     let port = service.port.clone().unwrap_or_default();
     match (port.name.or_empty(), port.number.unwrap_or_default()) {
         ("", 0) => errors.required(*path, "port name or number is required"),
