@@ -10,6 +10,7 @@ pub(crate) mod handlers;
 pub(crate) mod placement;
 pub(crate) mod pod_resources;
 pub(crate) mod print;
+pub(crate) mod security;
 pub(crate) mod sources;
 pub(crate) mod validate;
 pub(crate) mod volumes;
@@ -21,6 +22,5 @@ mod env;
 mod mounts;
 mod os;
 mod projected;
-mod security;
 
 pub(crate) use self::containers::validate_image_whitespace;

@@ -4,8 +4,10 @@
 //! never checks a default in place of the user's value. An object that is already stored must stay updatable and deletable,
 //! though.
 
-use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{Fields, decode, find, semantic_eq};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use kontiki_apimachinery::field_path::{Errors, Path, to_value};
+use kontiki_apimachinery::json::{Fields, decode, find};
+use kontiki_apimachinery::names;
 use kontiki_scheme::kind::Kind;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -65,9 +67,73 @@ pub fn decode_old<T: DeserializeOwned + Default>(old: &Value, pointer: &str) -> 
     decode(find(old, pointer)).ok()
 }
 
+/// Fields for which Go cannot tell `{}` from an absent value: maps, and structs that are not pointers.
+const BY_VALUE: &[&str] = &[
+    "annotations",
+    "capacity",
+    "devices",
+    "labels",
+    "limits",
+    "matchLabels",
+    "metadata",
+    "nodeSelector",
+    "options",
+    "overhead",
+    "podAffinityTerm",
+    "preference",
+    "requests",
+    "resources",
+    "source",
+    "spec",
+    "status",
+    "volumeAttributes",
+];
+
+/// Compares like upstream's `Semantic.DeepEqual`. Null, absent fields and empty lists are the same, but an empty object differs
+/// from them where Go has a pointer: `emptyDir: {}` says something.
+pub fn deep_equal(a: &Value, b: &Value) -> bool {
+    match (a, b) {
+        (Value::Array(a), Value::Array(b)) => {
+            a.len() == b.len() && a.iter().zip(b).all(|(a, b)| deep_equal(a, b))
+        }
+        (Value::Array(items), Value::Null) | (Value::Null, Value::Array(items)) => items.is_empty(),
+        (Value::Object(_), Value::Object(_) | Value::Null) | (Value::Null, Value::Object(_)) => {
+            // The resources of a pod, unlike those of a container, are a pointer.
+            let is_by_value = |field: &str| {
+                BY_VALUE.contains(&field) && (field != "resources" || a["containers"].is_null())
+            };
+            let is_equal = |field: &String| {
+                let (a, b) = (&a[field], &b[field]);
+                (a.is_object() == b.is_object() || is_by_value(field)) && deep_equal(a, b)
+            };
+            let only_in_b = keys(b).filter(|field| a.get(field.as_str()).is_none());
+            keys(a).chain(only_in_b).all(is_equal)
+        }
+        _ => a == b,
+    }
+}
+
+fn keys(object: &Value) -> impl Iterator<Item = &String> {
+    object.as_object().into_iter().flat_map(Fields::keys)
+}
+
+/// Validates the metadata in the template of a claim. The claim's name comes from its pod, so only labels and annotations can
+/// be set.
+pub fn validate_template_metadata(errors: &mut Errors, path: &Path<'_>, metadata: &ObjectMeta) {
+    let annotations = metadata.annotations.as_ref();
+    names::validate_annotation_map(errors, &path.child("annotations"), annotations);
+    names::validate_label_map(errors, &path.child("labels"), metadata.labels.as_ref());
+    let fields = to_value(metadata);
+    for field in keys(&fields).filter(|field| !matches!(field.as_str(), "annotations" | "labels")) {
+        // Upstream lowercases the first letter of the Go field.
+        let field = if field == "uid" { "uID" } else { field };
+        errors.forbidden(path.child(field), "cannot be set");
+    }
+}
+
 /// Reports `new` at `path` if it differs from `old`.
 pub fn validate_immutable(errors: &mut Errors, path: Path<'_>, new: &Value, old: &Value) {
-    if !semantic_eq(new, old) {
+    if !deep_equal(new, old) {
         errors.invalid(path, new.clone(), "field is immutable");
     }
 }

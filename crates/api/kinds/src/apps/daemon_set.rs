@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::json::{
-    default_if_empty, default_if_null, ensure_object, int, object_mut, semantic_eq,
+    default_if_empty, default_if_null, ensure_object, int, object_mut,
 };
 use kontiki_apimachinery::label_selector;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
@@ -18,7 +18,7 @@ use crate::pod_spec::workload::{
     is_zero, validate_always_running, validate_at_most_100_percent, validate_int_or_percent,
 };
 use crate::pod_spec::{defaults, print, validate as pod_validation, warnings, workload};
-use crate::validation::{SPEC, decode_new, validate_immutable_in_spec};
+use crate::validation::{SPEC, decode_new, deep_equal, validate_immutable_in_spec};
 
 /// Counts changes of the template. Replaces `spec.templateGeneration` of `extensions/v1beta1`.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -101,7 +101,7 @@ fn set_template_generation(object: &mut Value, generation: i64) {
 }
 
 fn prepare_update(new: &mut Value, old: &Value) {
-    let changed = !semantic_eq(&new["spec"]["template"], &old["spec"]["template"]);
+    let changed = !deep_equal(&new["spec"]["template"], &old["spec"]["template"]);
     set_template_generation(new, template_generation(old) + i64::from(changed));
 }
 
@@ -122,7 +122,6 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.invalid(selector_path, to_value(selector), detail);
     }
     pod_validation::template(&mut errors, &template_path, &spec.template);
-    workload::validate_read_only_disks(&mut errors, &template_path, &spec.template);
     validate_always_running(&mut errors, &template_path, &spec.template, "DaemonSet");
     errors.nonnegative_if_set(SPEC.child("minReadySeconds"), spec.min_ready_seconds);
     let empty = DaemonSetUpdateStrategy::default();

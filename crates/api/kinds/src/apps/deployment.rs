@@ -137,9 +137,7 @@ fn validate_strategy(errors: &mut Errors, path: &Path<'_>, spec: &DeploymentSpec
             }
             validate_at_most_100_percent(errors, unavailable_path, unavailable);
         }
-        (kind, _) => {
-            errors.not_supported(path.child("type"), kind, &["Recreate", "RollingUpdate"]);
-        }
+        _ => errors.not_supported(*path, to_value(strategy), &["Recreate", "RollingUpdate"]),
     }
 }
 

@@ -1,13 +1,14 @@
 //! StatefulSet: defaults, validation and table columns (upstream `pkg/apis/apps`).
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
-use k8s_openapi::api::core::v1::{EmptyDirVolumeSource, PodTemplateSpec, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, PodTemplateSpec, Volume};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::json::{
-    child_mut, decode, default_if_empty, default_if_null, ensure_object, int, items_mut,
-    object_mut, semantic_eq,
+    child_mut, decode, default_if_empty, default_if_null, ensure_object, int, items_mut, object_mut,
 };
 use kontiki_apimachinery::{label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
@@ -18,7 +19,7 @@ use crate::pod_spec::workload::{
     is_zero, validate_always_running, validate_at_most_100_percent, validate_int_or_percent,
 };
 use crate::pod_spec::{defaults, print, validate as pod_validation, warnings, workload};
-use crate::validation::{SPEC, decode_new, decode_old};
+use crate::validation::{SPEC, decode_new, decode_old, deep_equal};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "statefulset",
@@ -78,8 +79,8 @@ fn default(object: &mut Value) {
     default_if_null(spec, "replicas", 1);
     default_if_null(spec, "revisionHistoryLimit", 10);
     for template in items_mut(spec, "volumeClaimTemplates") {
-        default_if_empty(template, "apiVersion", "v1");
-        default_if_empty(template, "kind", "PersistentVolumeClaim");
+        template.insert("apiVersion".to_owned(), "v1".into());
+        template.insert("kind".to_owned(), "PersistentVolumeClaim".into());
         claim::set_defaults(template);
     }
     defaults::workload_template(object);
@@ -96,6 +97,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.check(SPEC.child("serviceName"), name, names::dns1123_label);
     }
     validate_spec_without_template(&mut errors, &spec);
+    validate_selector(&mut errors, new, &spec);
     // An update may keep a template that was already invalid.
     let was_invalid = old_spec.as_ref().is_some_and(|old_spec| {
         let mut errors = Errors::default();
@@ -122,7 +124,7 @@ fn validate_claim_templates(errors: &mut Errors, spec: &StatefulSetSpec) {
     }
 }
 
-/// Validates the spec except for the contents of the pod template.
+/// Validates the spec except for the selector and the pod template.
 fn validate_spec_without_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     let path = SPEC.child("podManagementPolicy");
     match spec.pod_management_policy.or_empty() {
@@ -145,18 +147,27 @@ fn validate_spec_without_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     if let Some(ordinals) = &spec.ordinals {
         errors.nonnegative_if_set(SPEC.child("ordinals.start"), ordinals.start);
     }
-    label_selector::validate(errors, &SPEC.child("selector"), Some(&spec.selector));
-    if label_selector::is_empty(&spec.selector) {
-        let detail = "empty selector is invalid for statefulset";
-        errors.invalid(SPEC.child("selector"), to_value(&spec.selector), detail);
-    } else {
-        workload::validate_template_matches(
-            errors,
-            &SPEC.child("template"),
-            &spec.template,
-            Some(&spec.selector),
-        );
+}
+
+fn validate_selector(errors: &mut Errors, object: &Value, spec: &StatefulSetSpec) {
+    let path = SPEC.child("selector");
+    let selector = Some(&spec.selector).filter(|_| !object["spec"]["selector"].is_null());
+    label_selector::validate(errors, &path, selector);
+    match selector {
+        None => errors.required(path, ""),
+        Some(selector) if label_selector::is_empty(selector) => {
+            errors.invalid(
+                path,
+                to_value(selector),
+                "empty selector is invalid for statefulset",
+            );
+        }
+        Some(selector) if workload::is_malformed(selector) => {
+            errors.invalid(path, to_value(selector), "");
+        }
+        Some(_) => {}
     }
+    workload::validate_template_matches(errors, &SPEC.child("template"), &spec.template, selector);
 }
 
 fn validate_update_strategy(errors: &mut Errors, spec: &StatefulSetSpec) {
@@ -194,17 +205,22 @@ fn validate_template(errors: &mut Errors, spec: &StatefulSetSpec) {
     let path = SPEC.child("template");
     let mut with_claims: PodTemplateSpec = spec.template.clone();
     if let Some(pod) = &mut with_claims.spec {
+        // The controller overwrites these two in each pod.
+        (pod.hostname, pod.subdomain) = (None, None);
+        let claims = spec.volume_claim_templates.or_empty().iter();
+        let claims: BTreeSet<&str> = claims.map(|claim| claim.metadata.name.or_empty()).collect();
         let volumes = pod.volumes.get_or_insert_default();
-        for claim in spec.volume_claim_templates.or_empty() {
-            let name = claim.metadata.name.or_empty();
-            // A claim replaces a volume of the same name.
-            volumes.retain(|volume| volume.name != name);
-            volumes.push(Volume {
-                name: name.to_owned(),
-                empty_dir: Some(EmptyDirVolumeSource::default()),
-                ..Volume::default()
-            });
-        }
+        // A claim replaces a volume of the same name.
+        volumes.retain(|volume| !claims.contains(volume.name.as_str()));
+        let of_claim = |name: &str| Volume {
+            name: name.to_owned(),
+            persistent_volume_claim: Some(PersistentVolumeClaimVolumeSource {
+                claim_name: name.to_owned(),
+                read_only: None,
+            }),
+            ..Volume::default()
+        };
+        volumes.splice(..0, claims.into_iter().map(of_claim));
     }
     pod_validation::template(errors, &path, &with_claims);
     validate_always_running(errors, &path, &spec.template, "StatefulSet");
@@ -218,7 +234,7 @@ fn validate_immutable_fields(errors: &mut Errors, new: &Value, old: &Value) {
         }
         spec
     };
-    if !semantic_eq(&immutable_fields(new), &immutable_fields(old)) {
+    if !deep_equal(&immutable_fields(new), &immutable_fields(old)) {
         let detail = "updates to statefulset spec for fields other than 'replicas', 'ordinals', \
                       'template', 'updateStrategy', 'revisionHistoryLimit', \
                       'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
@@ -263,7 +279,9 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
         return message;
     };
     for (i, template) in spec.volume_claim_templates.or_empty().iter().enumerate() {
-        let path = format!("spec.volumeClaimTemplates[{i}].spec");
+        // Upstream spells the path in these two ways.
+        let spec_field = if old.is_some() { ".Spec" } else { "" };
+        let path = format!("spec.volumeClaimTemplates[{i}]{spec_field}");
         message.extend(warnings::fractional_storage(&path, template.spec.as_ref()));
     }
     if spec.revision_history_limit.is_some_and(|limit| limit < 0) {

@@ -3,20 +3,23 @@
 mod sources;
 mod validate;
 
-use k8s_openapi::api::core::v1::PersistentVolume;
+use k8s_openapi::api::core::v1::{NodeSelectorTerm, PersistentVolume};
+use kontiki_apimachinery::field_path::Path;
 use kontiki_apimachinery::json::{
-    child_mut, default_if_empty, default_if_null, ensure_object, list, object_mut, text,
+    child_mut, decode, default_if_empty, default_if_null, ensure_object, list, object_mut, text,
 };
 use kontiki_apimachinery::meta::Meta;
+use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::{Value, json};
 
+pub(crate) use self::validate::validate_inline;
 use super::persistent_volume_claim::{
     capacity_cell, class_cell, class_warning, modes_cell, phase_cell,
 };
 use crate::pod_spec::default_volumes;
-use crate::pod_spec::warnings::REMOVED_SOURCES;
+use crate::pod_spec::warnings::{REMOVED_SOURCES, warn_node_selector_term};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "persistentvolume",
@@ -27,6 +30,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     returns_deleted: true,
     hooks: Hooks {
         default,
+        admit,
         prepare_create,
         validate: validate::validate,
         warnings,
@@ -75,6 +79,26 @@ fn default(object: &mut Value) {
     }
 }
 
+/// Records when the phase changed, unless the client does.
+fn admit(
+    new: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
+    const SINCE: &str = "/status/lastPhaseTransitionTime";
+    let Some(old) = old.filter(|_| admission.subresource.is_some()) else {
+        return Ok(());
+    };
+    let (sent, stored) = (text(new, SINCE), text(old, SINCE));
+    let is_same_phase = text(new, "/status/phase") == text(old, "/status/phase");
+    let since = if is_same_phase { stored } else { admission.now };
+    if (sent.is_empty() || sent == stored) && !since.is_empty() {
+        ensure_object(object_mut(new), "status")
+            .insert("lastPhaseTransitionTime".to_owned(), since.into());
+    }
+    Ok(())
+}
+
 fn prepare_create(object: &mut Value) {
     // The first phase begins at the creation timestamp, which is already set.
     let created = Meta::new(object).get("creationTimestamp").cloned();
@@ -97,6 +121,13 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
         let warning = "spec.persistentVolumeReclaimPolicy: The Recycle reclaim policy is deprecated. \
                        Instead, the recommended approach is to use dynamic provisioning.";
         warnings.push(warning.to_owned());
+    }
+    let terms = new.pointer("/spec/nodeAffinity/required/nodeSelectorTerms");
+    if let Ok(terms) = decode::<Vec<NodeSelectorTerm>>(terms) {
+        for (path, term) in Path::root("spec.nodeAffinity.required.nodeSelectorTerms").items(&terms)
+        {
+            warn_node_selector_term(&mut warnings, &path, term);
+        }
     }
     for (source, warning) in REMOVED_SOURCES {
         if new["spec"][source].is_object() {
@@ -196,5 +227,19 @@ mod tests {
             warnings[1],
             "spec.rbd: deprecated in v1.28, non-functional in v1.31+"
         );
+    }
+
+    #[test]
+    fn change_of_phase_is_timed() {
+        let objects = crate::testing::FakeObjects::new(Vec::new());
+        let mut admission = objects.admission();
+        admission.subresource = Some(Subresource::Status);
+        let before = "2020-01-01T00:00:00Z";
+        let old = json!({"status": {"phase": "Pending", "lastPhaseTransitionTime": before}});
+        for (phase, since) in [("Pending", before), ("Available", admission.now)] {
+            let mut new = json!({"status": {"phase": phase}});
+            admit(&mut new, Some(&old), &admission).unwrap();
+            assert_eq!(new["status"]["lastPhaseTransitionTime"], since);
+        }
     }
 }

@@ -123,33 +123,37 @@ fn class_of(claim: &Value) -> &str {
 
 fn prepare_create(object: &mut Value) {
     object_mut(object).insert("status".to_owned(), json!({"phase": "Pending"}));
-    let source = object.pointer("/spec/dataSource");
-    let is_legacy_source = source.is_none_or(|source| {
-        let (group, kind) = (text(source, "/apiGroup"), text(source, "/kind"));
-        (group.is_empty() && kind == "PersistentVolumeClaim")
-            || (group == "snapshot.storage.k8s.io" && kind == "VolumeSnapshot")
-    });
-    // Old clients expect a `dataSource` of any other kind to be dropped. Such sources belong in `dataSourceRef`.
-    if !is_legacy_source {
-        ensure_object(object_mut(object), "spec").remove("dataSource");
-    }
     sync_data_sources(object, None);
 }
 
-/// Keeps `dataSource` and `dataSourceRef` in sync.
+/// Whether a `dataSource` is of a kind that clients from before `dataSourceRef` could name.
+fn is_legacy_source(source: &Value) -> bool {
+    matches!(
+        (text(source, "/apiGroup"), text(source, "/kind")),
+        ("", "PersistentVolumeClaim") | ("snapshot.storage.k8s.io", "VolumeSnapshot")
+    )
+}
+
+/// Drops unsupported sources, and keeps `dataSource` and `dataSourceRef` in sync.
 fn sync_data_sources(new: &mut Value, old: Option<&Value>) {
     let is_set = |value: Option<&Value>| value.is_some_and(|value| !value.is_null());
-    let had_namespace = |object: &Value| !text(object, "/spec/dataSourceRef/namespace").is_empty();
+    let had = |field: &str| old.is_some_and(|old| !old["spec"][field].is_null());
     let spec = ensure_object(object_mut(new), "spec");
     let is_cross_namespace = spec
         .get("dataSourceRef")
         .is_some_and(|source| !text(source, "/namespace").is_empty());
     // Cross-namespace sources are behind a feature gate that is off by default.
-    if is_cross_namespace && !old.is_some_and(had_namespace) {
+    if is_cross_namespace && !had("dataSourceRef") {
         spec.remove("dataSourceRef");
     }
+    // Old clients expect a `dataSource` of any other kind to be dropped. Such sources belong in `dataSourceRef`.
+    let uses_sources =
+        is_set(spec.get("dataSourceRef")) || had("dataSource") || had("dataSourceRef");
+    if !uses_sources && !spec.get("dataSource").is_some_and(is_legacy_source) {
+        spec.remove("dataSource");
+    }
     // An update does not add `dataSourceRef` to a claim that was stored without it.
-    if old.is_some_and(|old| !is_set(old.pointer("/spec/dataSourceRef"))) {
+    if old.is_some() && !had("dataSourceRef") {
         return;
     }
     match (

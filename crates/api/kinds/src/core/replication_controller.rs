@@ -78,9 +78,6 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         workload::validate_template_matches(&mut errors, &path, template, Some(&selector));
     }
     pod_validation::template(&mut errors, &path, template);
-    if spec.replicas.unwrap_or_default() > 1 {
-        workload::validate_read_only_disks(&mut errors, &path, template);
-    }
     validate_always_running(&mut errors, &path, template, "ReplicationController");
     errors.0
 }
@@ -130,10 +127,6 @@ mod tests {
               match template `labels`"),
             ("/replicas", json!(-1), "spec.replicas: Invalid value: -1: must be greater than or equal to 0"),
             ("/template", json!(null), "spec.template: Required value"),
-            ("/template/spec/volumes", json!([{"name": "v", "gcePersistentDisk": {"pdName": "d"}}]),
-             "spec.template.spec.volumes[0].gcePersistentDisk.readOnly: Invalid value: false: must \
-              be true for replicated pods > 1; GCE PD can only be mounted on multiple machines if \
-              it is read-only"),
             ("/template/spec/activeDeadlineSeconds", json!(5),
              "spec.template.spec.activeDeadlineSeconds: Forbidden: activeDeadlineSeconds in \
               ReplicationController is not Supported"),

@@ -1,18 +1,27 @@
-//! Pod annotations that the API server interprets: the mirror pod marker, legacy AppArmor profiles, and the deletion cost.
+//! Pod annotations that the API server interprets: the mirror pod marker, legacy AppArmor and seccomp profiles, legacy
+//! tolerations, and the deletion cost.
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{AppArmorProfile, PodSpec};
+use k8s_openapi::api::core::v1::{AppArmorProfile, PodSpec, SeccompProfile, Toleration};
 use kontiki_apimachinery::field_error::go_quote;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{child_mut, decode, ensure_object, find, items_mut, object_mut};
+use kontiki_apimachinery::names;
 use serde_json::{Value, json};
+
+use super::placement;
 
 /// The annotation of mirror pods, which represent a node's static pods.
 pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// The prefix of the legacy AppArmor annotations, followed by a container name.
 pub const APP_ARMOR_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+/// The legacy seccomp annotation of a pod.
+pub const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
+/// The prefix of a container's legacy seccomp annotation, followed by its name.
+pub const CONTAINER_SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
+const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 pub type Annotations = BTreeMap<String, String>;
@@ -26,6 +35,28 @@ pub fn validate(errors: &mut Errors, path: &Path<'_>, annotations: &Annotations,
             errors.invalid(path.key(key), value.as_str(), detail);
         } else if key == DELETION_COST && !is_valid_deletion_cost(value) {
             errors.invalid(path.key(key), value.as_str(), "must be a 32bit integer");
+        } else if key == TOLERATIONS && !value.is_empty() {
+            match serde_json::from_str::<Option<Vec<Toleration>>>(value) {
+                Ok(list) => {
+                    placement::validate_tolerations(errors, &path.child(key), list.or_empty())
+                }
+                Err(error) => errors.invalid(*path, TOLERATIONS, error.to_string()),
+            }
+        } else if key == SECCOMP || key.starts_with(CONTAINER_SECCOMP) {
+            match parse_seccomp(value) {
+                Some((_, file)) => {
+                    names::validate_local_descending_path(
+                        errors,
+                        path.child(key),
+                        file.unwrap_or_default(),
+                    );
+                }
+                None => errors.invalid(
+                    path.child(key),
+                    value.as_str(),
+                    "must be a valid seccomp profile",
+                ),
+            }
         } else if let Some(container) = key.strip_prefix(APP_ARMOR_PREFIX) {
             if !containers.contains(container) {
                 errors.invalid(path.key(key), container, "container not found");
@@ -80,6 +111,64 @@ fn container_names(spec: &PodSpec) -> BTreeSet<&str> {
     names
         .chain(ephemeral.map(|container| container.name.as_str()))
         .collect()
+}
+
+/// Parses the value of a seccomp annotation into the type and the file of a profile.
+fn parse_seccomp(annotation: &str) -> Option<(&'static str, Option<&str>)> {
+    match annotation {
+        "unconfined" => Some(("Unconfined", None)),
+        "runtime/default" | "docker/default" => Some(("RuntimeDefault", None)),
+        _ => Some(("Localhost", Some(annotation.strip_prefix("localhost/")?))),
+    }
+}
+
+/// Requires the seccomp annotations of a new pod to match its `seccompProfile` fields.
+pub fn validate_seccomp_matches_fields(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    annotations: &Annotations,
+    spec: &PodSpec,
+) {
+    if annotations.is_empty() {
+        return;
+    }
+    let mut compare = |path: &Path<'_>, key: &str, field: &SeccompProfile| {
+        let Some(annotation) = annotations.get(key) else {
+            return;
+        };
+        let (field_name, what) = match parse_seccomp(annotation) {
+            Some((kind, file)) if kind == field.type_ => {
+                if file.is_none() || file == field.localhost_profile.as_deref() {
+                    return;
+                }
+                ("localhostProfile", "profile")
+            }
+            _ => ("type", "type"),
+        };
+        let detail = format!("seccomp {what} in annotation and field must match");
+        errors.forbidden(
+            path.child("securityContext.seccompProfile")
+                .child(field_name),
+            detail,
+        );
+    };
+    let context = spec.security_context.as_ref();
+    if let Some(field) = context.and_then(|context| context.seccomp_profile.as_ref()) {
+        compare(path, SECCOMP, field);
+    }
+    let init = ("initContainers", spec.init_containers.or_empty());
+    for (list, containers) in [init, ("containers", &spec.containers)] {
+        for (path, container) in path.child(list).items(containers) {
+            let context = container.security_context.as_ref();
+            if let Some(field) = context.and_then(|context| context.seccomp_profile.as_ref()) {
+                compare(
+                    &path,
+                    &format!("{CONTAINER_SECCOMP}{}", container.name),
+                    field,
+                );
+            }
+        }
+    }
 }
 
 /// Requires the AppArmor annotations of a new pod to match its `appArmorProfile` fields.

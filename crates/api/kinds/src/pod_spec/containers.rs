@@ -68,13 +68,17 @@ fn validate_restart_policy(errors: &mut Errors, path: &Path<'_>, container: &Con
         errors.too_many(rules_path, rules.len(), 20);
     }
     for (path, rule) in rules_path.items(rules) {
-        errors.one_of(path.child("action"), &rule.action, &["Restart"]);
+        errors.one_of_if_set(path.child("action"), Some(&rule.action), &["Restart"]);
         let Some(codes) = &rule.exit_codes else {
             errors.required(path.child("exitCodes"), "must be specified");
             continue;
         };
         let supported = &["In", "NotIn"];
-        errors.one_of(path.child("exitCodes.operator"), &codes.operator, supported);
+        errors.one_of_if_set(
+            path.child("exitCodes.operator"),
+            Some(&codes.operator),
+            supported,
+        );
         if codes.values.or_empty().len() > 255 {
             let path = path.child("exitCodes.values");
             errors.too_many(path, codes.values.or_empty().len(), 255);
@@ -118,6 +122,13 @@ fn validate_init_containers(errors: &mut Errors, path: &Path<'_>, pod_context: &
             if is_set {
                 let detail = "may not be set for init containers without restartPolicy=Always";
                 errors.forbidden(item_path.child(name), detail);
+            }
+        }
+        let policies = container.resize_policy.or_empty();
+        for (path, policy) in item_path.child("resizePolicy").items(policies) {
+            if policy.restart_policy == "RestartContainer" {
+                let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+                errors.invalid(path.child("restartPolicy"), "RestartContainer", detail);
             }
         }
     }
@@ -172,6 +183,10 @@ fn validate_ephemeral_containers(
                 !container.resize_policy.or_empty().is_empty(),
             ),
             ("restartPolicy", container.restart_policy.is_some()),
+            (
+                "restartPolicyRules",
+                !container.restart_policy_rules.or_empty().is_empty(),
+            ),
         ] {
             if is_set {
                 errors.forbidden(path.child(name), FORBIDDEN_FOR_EPHEMERAL);
@@ -205,7 +220,7 @@ fn validate_container(
         &["File", "FallbackToLogsOnError"],
     );
     validate_ports(errors, &path.child("ports"), container.ports.or_empty());
-    env::validate(errors, path, container, &pod_context.volumes);
+    env::validate(errors, path, container);
     mounts::validate(errors, path, container, &pod_context.volumes);
     errors.one_of(
         path.child("imagePullPolicy"),
@@ -307,7 +322,7 @@ fn validate_resize_policy(
         let supported = &["NotRequired", "RestartContainer"];
         errors.one_of(*path, &policy.restart_policy, supported);
         if spec.restart_policy.or_empty() == "Never" && policy.restart_policy != "NotRequired" {
-            let detail = "must be 'NotRequired' when `restartPolicy` is 'Never'";
+            let detail = "must be 'NotRequired' when pod `restartPolicy` is 'Never'";
             errors.invalid(*path, policy.restart_policy.as_str(), detail);
         }
     }

@@ -1,7 +1,10 @@
 //! Validation of a container's environment variables.
 
+use std::cell::LazyCell;
+
 use k8s_openapi::api::core::v1::{
-    Container, EnvFromSource, EnvVar, FileKeySelector, ObjectFieldSelector, ResourceFieldSelector,
+    Container, EnvFromSource, EnvVar, FileKeySelector, ObjectFieldSelector, PodSpec,
+    ResourceFieldSelector,
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
@@ -31,6 +34,9 @@ pub const VOLUME_FIELDS: &[&str] = &[
     "metadata.uid",
 ];
 
+/// Pod fields that upstream knows by name, but exposes nowhere.
+const UNEXPOSED_FIELDS: &[&str] = &["spec.restartPolicy", "spec.schedulerName", "status.phase"];
+
 const RESOURCES: &[&str] = &[
     "limits.cpu",
     "limits.ephemeral-storage",
@@ -40,15 +46,10 @@ const RESOURCES: &[&str] = &[
     "requests.memory",
 ];
 
-pub fn validate(
-    errors: &mut Errors,
-    path: &Path<'_>,
-    container: &Container,
-    volumes: &Volumes<'_>,
-) {
+pub fn validate(errors: &mut Errors, path: &Path<'_>, container: &Container) {
     for (path, variable) in path.child("env").items(container.env.or_empty()) {
         errors.check_required(path.child("name"), &variable.name, names::env_var);
-        validate_value_from(errors, &path.child("valueFrom"), variable, volumes);
+        validate_value_from(errors, &path.child("valueFrom"), variable);
     }
     let from_path = path.child("envFrom");
     for (i, source) in container.env_from.or_empty().iter().enumerate() {
@@ -56,12 +57,7 @@ pub fn validate(
     }
 }
 
-fn validate_value_from(
-    errors: &mut Errors,
-    path: &Path<'_>,
-    variable: &EnvVar,
-    volumes: &Volumes<'_>,
-) {
+fn validate_value_from(errors: &mut Errors, path: &Path<'_>, variable: &EnvVar) {
     let Some(source) = &variable.value_from else {
         return;
     };
@@ -94,7 +90,7 @@ fn validate_value_from(
     }
     if let Some(reference) = &source.file_key_ref {
         source_count += 1;
-        validate_file_selector(errors, &path.child("fileKeyRef"), reference, volumes);
+        validate_file_selector(errors, &path.child("fileKeyRef"), reference);
     }
     let detail = if source_count == 0 {
         "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or \
@@ -114,30 +110,54 @@ fn validate_key_selector(errors: &mut Errors, path: &Path<'_>, name: &str, key: 
     errors.check_required(path.child("key"), key, names::config_map_key);
 }
 
-fn validate_file_selector(
-    errors: &mut Errors,
-    path: &Path<'_>,
-    reference: &FileKeySelector,
-    volumes: &Volumes<'_>,
-) {
-    if reference.key.is_empty() {
-        errors.required(path.child("key"), "");
-    }
+fn validate_file_selector(errors: &mut Errors, path: &Path<'_>, reference: &FileKeySelector) {
+    errors.check_required(path.child("key"), &reference.key, names::env_var);
+    errors.check_required(
+        path.child("volumeName"),
+        &reference.volume_name,
+        names::dns1123_label,
+    );
     if reference.path.is_empty() {
         errors.required(path.child("path"), "");
     } else {
         names::validate_local_nonreserved_path(errors, path.child("path"), &reference.path);
     }
-    let name = reference.volume_name.as_str();
-    let name_path = path.child("volumeName");
-    match volumes.get(name) {
-        _ if name.is_empty() => errors.required(name_path, ""),
-        None => errors.not_found(name_path, name),
-        Some(volume) if volume.empty_dir.is_none() => {
-            let detail = "referenced volume must be of type emptyDir";
-            errors.invalid(name_path, name, detail);
+}
+
+/// Requires the volume of each `fileKeyRef` to be an `emptyDir`. `path` is that of the pod spec.
+pub fn validate_file_volumes(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
+    let volumes = LazyCell::new(|| {
+        let volumes = spec.volumes.or_empty().iter();
+        volumes
+            .map(|volume| (volume.name.as_str(), volume))
+            .collect::<Volumes<'_>>()
+    });
+    let mut validate = |container: Path<'_>, variables: &[EnvVar]| {
+        for (path, variable) in container.child("env").items(variables) {
+            let source = variable.value_from.as_ref();
+            let Some(reference) = source.and_then(|source| source.file_key_ref.as_ref()) else {
+                continue;
+            };
+            let name = reference.volume_name.as_str();
+            let path = path.child("valueFrom.fileKeyRef.volumeName");
+            match volumes.get(name) {
+                None => errors.not_found(path, name),
+                Some(volume) if volume.empty_dir.is_none() => {
+                    errors.invalid(path, name, "referenced volume must be of type emptyDir");
+                }
+                Some(_) => {}
+            }
         }
-        Some(_) => {}
+    };
+    let init = ("initContainers", spec.init_containers.or_empty());
+    for (list, containers) in [init, ("containers", &spec.containers)] {
+        for (path, container) in path.child(list).items(containers) {
+            validate(path, container.env.or_empty());
+        }
+    }
+    let ephemeral = spec.ephemeral_containers.or_empty();
+    for (path, container) in path.child("ephemeralContainers").items(ephemeral) {
+        validate(path, container.env.or_empty());
     }
 }
 
@@ -178,7 +198,8 @@ pub fn validate_field_selector(
         }
         return;
     }
-    if !ENV_FIELDS.contains(&path) && !VOLUME_FIELDS.contains(&path) {
+    let known = [ENV_FIELDS, VOLUME_FIELDS, UNEXPOSED_FIELDS];
+    if !known.iter().any(|fields| fields.contains(&path)) {
         let detail = format!("error converting fieldPath: field label not supported: {path}");
         return errors.invalid(field_path.child("fieldPath"), path, detail);
     }
@@ -254,7 +275,10 @@ fn validate_env_from(
         let Some(name) = name else { continue };
         source_count += 1;
         let path = path.child(field);
-        errors.check_required(path.child("name"), name, names::dns1123_subdomain);
+        // Upstream validates the name as a prefix, which may end in a hyphen.
+        errors.check_required(path.child("name"), name, |name| {
+            names::name_is_dns_subdomain(name, true)
+        });
     }
     // Upstream reports these errors on the list, not on the item.
     if source_count == 0 {

@@ -8,6 +8,13 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::names;
 
+/// The signals of Linux without the prefix `SIG`, except for the real-time ones.
+const SIGNALS: &[&str] = &[
+    "ABRT", "ALRM", "BUS", "CHLD", "CLD", "CONT", "FPE", "HUP", "ILL", "INT", "IO", "IOT", "KILL",
+    "PIPE", "POLL", "PROF", "PWR", "QUIT", "SEGV", "STKFLT", "STOP", "SYS", "TERM", "TRAP", "TSTP",
+    "TTIN", "TTOU", "URG", "USR1", "USR2", "VTALRM", "WINCH", "XCPU", "XFSZ",
+];
+
 #[derive(Default)]
 struct Handler<'a> {
     exec: Option<&'a ExecAction>,
@@ -92,6 +99,38 @@ fn validate_lifecycle(
             validate_handler(errors, &path.child(name), &handler, grace_seconds);
         }
     }
+    // Upstream drops this field unless a feature gate is on. Kontiki's nodes send the signal, so it must be one.
+    if let Some(signal) = lifecycle
+        .stop_signal
+        .as_deref()
+        .filter(|signal| !is_signal(signal))
+    {
+        errors.invalid(
+            path.child("stopSignal"),
+            signal,
+            "must be a Linux signal, such as SIGTERM",
+        );
+    }
+}
+
+/// Whether Docker knows the signal: by its number, or by its name with or without `SIG`.
+fn is_signal(signal: &str) -> bool {
+    let is_at_most = |number: &str, max: u8| {
+        number
+            .parse()
+            .is_ok_and(|number| (1..=max).contains(&number))
+    };
+    let upper = signal.to_ascii_uppercase();
+    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    SIGNALS.contains(&name)
+        || matches!(name, "RTMIN" | "RTMAX")
+        || name
+            .strip_prefix("RTMIN+")
+            .is_some_and(|offset| is_at_most(offset, 15))
+        || name
+            .strip_prefix("RTMAX-")
+            .is_some_and(|offset| is_at_most(offset, 14))
+        || is_at_most(signal, 64)
 }
 
 fn from_lifecycle(handler: &LifecycleHandler) -> Handler<'_> {

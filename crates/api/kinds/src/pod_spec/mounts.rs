@@ -120,7 +120,7 @@ fn validate_recursive_read_only(
                 errors.forbidden(path, detail);
             }
         }
-        _ => errors.not_supported(path, mode, &["Disabled", "IfPossible", "Enabled"]),
+        _ => errors.not_supported(path, mode, &["Disabled", "Enabled", "IfPossible"]),
     }
 }
 

@@ -1,8 +1,9 @@
 //! Validation that depends on the pod's operating system. Nodes run Linux, so a pod for `windows` never starts, but it is
 //! validated as strictly as upstream does.
 
-use k8s_openapi::api::core::v1::{PodSpec, SecurityContext};
+use k8s_openapi::api::core::v1::{PodSpec, SecurityContext, WindowsSecurityContextOptions};
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
+use kontiki_apimachinery::names;
 use serde_json::Value;
 
 /// Fields of a pod's security context that are forbidden on Windows.
@@ -32,6 +33,10 @@ const LINUX_ONLY_CONTAINER_FIELDS: &[&str] = &[
     "runAsUser",
     "runAsGroup",
 ];
+
+const MAX_CREDENTIAL_SPEC_KIB: usize = 64;
+const MAX_DOMAIN_BYTES: usize = 255;
+const MAX_USER_BYTES: usize = 104;
 
 /// Validates `os.name`, and rejects fields that the operating system does not support.
 pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
@@ -157,6 +162,91 @@ fn validate_host_process(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         let detail = "hostNetwork must be true if pod contains any hostProcess containers";
         errors.invalid(path.child("hostNetwork"), false, detail);
     }
+}
+
+pub fn validate_windows_options(
+    errors: &mut Errors,
+    path: &Path<'_>,
+    options: &WindowsSecurityContextOptions,
+) {
+    if let Some(name) = &options.gmsa_credential_spec_name {
+        errors.check(
+            path.child("gmsaCredentialSpecName"),
+            name,
+            names::dns1123_subdomain,
+        );
+    }
+    if let Some(spec) = options.gmsa_credential_spec.as_deref() {
+        let path = path.child("gmsaCredentialSpec");
+        if spec.is_empty() {
+            errors.invalid(path, spec, "gmsaCredentialSpec cannot be an empty string");
+        } else if spec.len() > MAX_CREDENTIAL_SPEC_KIB << 10 {
+            let detail =
+                format!("gmsaCredentialSpec size must be under {MAX_CREDENTIAL_SPEC_KIB} KiB");
+            errors.invalid(path, spec, detail);
+        }
+    }
+    if let Some(name) = &options.run_as_user_name {
+        errors.check(path.child("runAsUserName"), name, windows_user_name);
+    }
+}
+
+/// The errors of a Windows account name, which is `user` or `domain\user`.
+fn windows_user_name(name: &str) -> Vec<String> {
+    let (domain, user) = match name.split_once('\\') {
+        Some((domain, user)) => (Some(domain), user),
+        None => (None, name),
+    };
+    let malformed = if name.is_empty() {
+        "cannot be an empty string"
+    } else if name.contains(|c: char| c.is_ascii_control()) {
+        "cannot contain control characters"
+    } else if user.contains('\\') {
+        "cannot contain more than one backslash"
+    } else {
+        ""
+    };
+    if !malformed.is_empty() {
+        return vec![format!("runAsUserName {malformed}")];
+    }
+    let mut problems = Vec::new();
+    if let Some(domain) = domain {
+        if domain.len() > MAX_DOMAIN_BYTES {
+            let limit = MAX_DOMAIN_BYTES + 1;
+            problems.push(format!("Domain length must be under {limit} characters"));
+        }
+        if !is_windows_domain(domain) {
+            problems.push("Domain doesn't match the NetBios nor the DNS format".to_owned());
+        }
+    }
+    if user.is_empty() {
+        problems.push("User cannot be empty".to_owned());
+    } else if user.len() > MAX_USER_BYTES {
+        problems.push(format!(
+            "User length must not be longer than {MAX_USER_BYTES} characters"
+        ));
+    } else if user.chars().all(|c| matches!(c, '.' | ' ')) {
+        problems.push("User cannot contain only periods or spaces".to_owned());
+    }
+    const RESERVED: &str = r#""/\:;|=,+*?<>@[]"#;
+    if user.contains(|c| RESERVED.contains(c)) {
+        problems.push(format!(
+            "User cannot contain the following characters: {RESERVED}"
+        ));
+    }
+    let problems = problems.iter();
+    problems
+        .map(|problem| format!("runAsUserName's {problem}"))
+        .collect()
+}
+
+/// Whether `domain` is a NetBIOS name or a DNS name.
+fn is_windows_domain(domain: &str) -> bool {
+    let is_net_bios = (1..=15).contains(&domain.chars().count())
+        && !domain.starts_with('.')
+        && !domain.contains(|c| r#"\/:*?"<>|"#.contains(c));
+    let is_label = |label: &str| names::dns1123_label(&label.to_ascii_lowercase()).is_empty();
+    is_net_bios || domain.split('.').all(is_label)
 }
 
 #[cfg(test)]

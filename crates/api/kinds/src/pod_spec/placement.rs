@@ -6,9 +6,10 @@ use k8s_openapi::api::core::v1::{
     Affinity, NodeAffinity, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
     PodAffinityTerm, Toleration, TopologySpreadConstraint, WeightedPodAffinityTerm,
 };
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, LabelSelectorRequirement};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::{label_selector, names};
+use serde_json::Value;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
@@ -178,30 +179,13 @@ fn validate_pod_term(errors: &mut Errors, path: &Path<'_>, term: &PodAffinityTer
     for name in term.namespaces.or_empty() {
         errors.check(path.child("namespace"), name, names::dns1123_label);
     }
-    let mismatch = term.mismatch_label_keys.or_empty();
-    let matching = term.match_label_keys.or_empty();
-    for (name, keys) in [
-        ("matchLabelKeys", matching),
-        ("mismatchLabelKeys", mismatch),
-    ] {
-        let path = path.child(name);
-        if !keys.is_empty() && term.label_selector.is_none() {
-            errors.forbidden(path, "must not be specified when labelSelector is not set");
-            continue;
-        }
-        for (i, key) in keys.iter().enumerate() {
-            names::validate_label_key(errors, path.index(i), key);
-        }
-    }
-    let list_path = path.child("matchLabelKeys");
-    for (i, key) in matching
-        .iter()
-        .enumerate()
-        .filter(|(_, key)| mismatch.contains(key))
-    {
-        let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
-        errors.invalid(list_path.index(i), key.as_str(), detail);
-    }
+    validate_label_keys(
+        errors,
+        path,
+        term.match_label_keys.or_empty(),
+        term.mismatch_label_keys.or_empty(),
+        term.label_selector.as_ref(),
+    );
     if term.topology_key.is_empty() {
         errors.required(path.child("topologyKey"), "can not be empty");
     }
@@ -292,42 +276,69 @@ pub fn validate_spread(
         }
         let selector = constraint.label_selector.as_ref();
         let keys = constraint.match_label_keys.or_empty();
-        validate_match_label_keys(errors, &path.child("matchLabelKeys"), keys, selector);
+        validate_label_keys(errors, &path, keys, &[], selector);
         label_selector::validate(errors, &path.child("labelSelector"), selector);
     }
 }
 
-fn validate_match_label_keys(
+/// Validates `matchLabelKeys` and `mismatchLabelKeys` of the affinity term or spread constraint at `path`.
+fn validate_label_keys(
     errors: &mut Errors,
     path: &Path<'_>,
-    keys: &[String],
+    matching: &[String],
+    mismatching: &[String],
     selector: Option<&LabelSelector>,
 ) {
-    if keys.is_empty() {
+    for (name, keys) in [
+        ("matchLabelKeys", matching),
+        ("mismatchLabelKeys", mismatching),
+    ] {
+        let path = path.child(name);
+        if !keys.is_empty() && selector.is_none() {
+            errors.forbidden(path, "must not be specified when labelSelector is not set");
+            continue;
+        }
+        for (path, key) in path.items(keys) {
+            names::validate_label_key(errors, path, key);
+        }
+    }
+    if matching.is_empty() {
         return;
     }
-    let mut selected = BTreeSet::new();
-    match selector {
-        None => errors.forbidden(*path, "must not be specified when labelSelector is not set"),
-        Some(selector) => {
-            selected.extend(selector.match_labels.iter().flatten().map(|(key, _)| key));
-            // A requirement `key In (value)` is what `matchLabelKeys` was expanded to when the pod was created.
-            let is_from_match_label_keys = |requirement: &LabelSelectorRequirement| {
-                requirement.operator == "In" && requirement.values.or_empty().len() == 1
-            };
-            let expressions = selector.match_expressions.or_empty().iter();
-            selected.extend(
-                expressions
-                    .filter(|requirement| !is_from_match_label_keys(requirement))
-                    .map(|requirement| &requirement.key),
-            );
+    if let Some(selector) = selector {
+        // A pod's selector already has one requirement for each key, so only a second one comes from the user.
+        let positions: BTreeMap<&String, usize> = matching.iter().zip(0..).collect();
+        let mut selected: BTreeSet<&String> = selector
+            .match_labels
+            .iter()
+            .flat_map(BTreeMap::keys)
+            .collect();
+        for requirement in selector.match_expressions.or_empty() {
+            let key = &requirement.key;
+            if !selected.insert(key)
+                && let Some(i) = positions.get(key)
+            {
+                // Upstream leaves the name of the list out of this path.
+                let detail = "exists in both matchLabelKeys and labelSelector";
+                errors.invalid(path.index(*i), key.as_str(), detail);
+            }
         }
     }
-    for (i, key) in keys.iter().enumerate() {
-        names::validate_label_key(errors, path.index(i), key);
-        if selected.contains(key) {
-            let detail = "exists in both matchLabelKeys and labelSelector";
-            errors.invalid(path.index(i), key.as_str(), detail);
+    let mismatching: BTreeSet<&String> = mismatching.iter().collect();
+    for (path, key) in path.child("matchLabelKeys").items(matching) {
+        if mismatching.contains(key) {
+            let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
+            errors.invalid(path, key.as_str(), detail);
         }
+    }
+}
+
+/// Copies the node affinity between two pod specs, so that a comparison of them skips it.
+pub fn copy_node_affinity(to: &mut Value, from: &Value) {
+    let (affinity, from) = (&mut to["affinity"], &from["affinity"]);
+    affinity["nodeAffinity"] = from["nodeAffinity"].clone();
+    let mut fields = affinity.as_object().into_iter().flatten();
+    if from.is_null() && fields.all(|(_, value)| value.is_null()) {
+        *affinity = Value::Null;
     }
 }

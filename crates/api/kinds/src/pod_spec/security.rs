@@ -6,6 +6,22 @@ use k8s_openapi::api::core::v1::{
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::names;
 
+use super::os;
+
+/// The sysctls of the IPC namespace, besides `fs.mqueue.*`.
+const IPC_SYSCTLS: &[&str] = &[
+    "kernel.msg",
+    "kernel.msgmax",
+    "kernel.msgmnb",
+    "kernel.msgmni",
+    "kernel.sem",
+    "kernel.shm",
+    "kernel.shm_rmid_forced",
+    "kernel.shmall",
+    "kernel.shmmax",
+    "kernel.shmmni",
+];
+
 pub fn validate_pod(
     errors: &mut Errors,
     path: &Path<'_>,
@@ -22,10 +38,6 @@ pub fn validate_pod(
     let groups_path = path.child("supplementalGroups");
     for (i, id) in context.supplemental_groups.or_empty().iter().enumerate() {
         validate_unix_id(errors, groups_path.index(i), Some(*id));
-    }
-    if spec.share_process_namespace.unwrap_or_default() && spec.host_pid.unwrap_or_default() {
-        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
-        errors.invalid(path.child("shareProcessNamespace"), true, detail);
     }
     validate_sysctls(errors, &path.child("sysctls"), context, spec);
     for (name, value, supported) in [
@@ -53,6 +65,9 @@ pub fn validate_pod(
         context.seccomp_profile.as_ref(),
         context.app_armor_profile.as_ref(),
     );
+    if let Some(options) = &context.windows_options {
+        os::validate_windows_options(errors, &path.child("windowsOptions"), options);
+    }
 }
 
 pub fn validate_container(
@@ -92,9 +107,12 @@ pub fn validate_container(
         context.seccomp_profile.as_ref(),
         context.app_armor_profile.as_ref(),
     );
+    if let Some(options) = &context.windows_options {
+        os::validate_windows_options(errors, &path.child("windowsOptions"), options);
+    }
 }
 
-fn validate_unix_id(errors: &mut Errors, path: Path<'_>, id: Option<i64>) {
+pub fn validate_unix_id(errors: &mut Errors, path: Path<'_>, id: Option<i64>) {
     let Some(id) = id else { return };
     for message in names::unix_id(id) {
         errors.invalid(path, id, message);
@@ -124,8 +142,8 @@ fn validate_sysctls(
             let detail = "may not be specified when 'hostNetwork' is true";
             errors.invalid(path.child("name"), name, detail);
         }
-        let ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
-        if spec.host_ipc.unwrap_or_default() && ipc.iter().any(|p| dotted.starts_with(p)) {
+        let is_ipc = IPC_SYSCTLS.contains(&dotted.as_str()) || dotted.starts_with("fs.mqueue.");
+        if spec.host_ipc.unwrap_or_default() && is_ipc {
             let detail = "may not be specified when 'hostIPC' is true";
             errors.invalid(path.child("name"), name, detail);
         }
@@ -143,10 +161,6 @@ fn validate_profiles(
         let field_path = field_path.child("seccompProfile");
         let profile_path = field_path.child("localhostProfile");
         match (profile.type_.as_str(), &profile.localhost_profile) {
-            ("", _) => {
-                let detail = "type is required when seccompProfile is set";
-                errors.required(field_path.child("type"), detail);
-            }
             ("Localhost", None) => {
                 errors.required(profile_path, "must be set when seccomp type is Localhost");
             }
@@ -154,7 +168,12 @@ fn validate_profiles(
                 names::validate_local_descending_path(errors, profile_path, path)
             }
             (kind, path) => {
-                errors.one_of_if_set(field_path.child("type"), Some(kind), TYPES);
+                if kind.is_empty() {
+                    let detail = "type is required when seccompProfile is set";
+                    errors.required(field_path.child("type"), detail);
+                } else {
+                    errors.one_of(field_path.child("type"), kind, TYPES);
+                }
                 if path.is_some() {
                     let detail = "can only be set when seccomp type is Localhost";
                     errors.invalid(profile_path, to_value(profile), detail);

@@ -10,7 +10,8 @@ use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
 
 use super::containers::{self, PodContext};
-use super::{annotations, os, placement, pod_resources, security, volumes};
+use super::{annotations, env, os, placement, pod_resources, security, volumes};
+use crate::addresses;
 
 /// Longer than any valid pod name.
 const MAX_NAME_BYTES: usize = 512;
@@ -23,7 +24,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     }
     let specified = spec.volumes.or_empty();
     // The name is copied for each ephemeral volume, so its length is capped. A name that gets truncated is invalid anyway.
-    let name = pod.map_or("", |name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]);
+    let name = pod.map(|name| &name[..name.floor_char_boundary(MAX_NAME_BYTES)]);
     let valid_volumes = volumes::validate(errors, &path.child("volumes"), specified, name);
     validate_claims(
         errors,
@@ -54,6 +55,10 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
     );
     if let Some(context) = &spec.security_context {
         security::validate_pod(errors, &path.child("securityContext"), context, spec);
+    }
+    if spec.share_process_namespace == Some(true) && spec.host_pid == Some(true) {
+        let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
+        errors.invalid(path.child("shareProcessNamespace"), true, detail);
     }
     if let Some(affinity) = &spec.affinity {
         placement::validate_affinity(errors, &path.child("affinity"), affinity);
@@ -91,6 +96,7 @@ pub fn pod_spec(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec, pod: Optio
         resources::validate(errors, &path.child("overhead"), &overhead, &BTreeSet::new());
     }
     os::validate(errors, path, spec);
+    env::validate_file_volumes(errors, path, spec);
 }
 
 pub fn template(errors: &mut Errors, path: &Path<'_>, template: &PodTemplateSpec) {
@@ -124,6 +130,17 @@ fn validate_claims(errors: &mut Errors, path: &Path<'_>, claims: &[PodResourceCl
             errors.duplicate(path.child("name"), claim.name.as_str());
         } else {
             errors.check(path.child("name"), &claim.name, names::dns1123_label);
+        }
+        for (field, name) in [
+            ("resourceClaimName", &claim.resource_claim_name),
+            (
+                "resourceClaimTemplateName",
+                &claim.resource_claim_template_name,
+            ),
+        ] {
+            if let Some(name) = name {
+                errors.check(path.child(field), name, names::dns1123_subdomain);
+            }
         }
         let detail = match (
             &claim.resource_claim_name,
@@ -184,7 +201,6 @@ fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         ("serviceAccountName", spec.service_account_name.or_empty()),
         ("nodeName", spec.node_name.or_empty()),
         ("priorityClassName", spec.priority_class_name.or_empty()),
-        ("runtimeClassName", spec.runtime_class_name.or_empty()),
     ] {
         errors.check_if_set(path.child(field), value, names::dns1123_subdomain);
     }
@@ -193,6 +209,13 @@ fn validate_references(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
         ("subdomain", spec.subdomain.or_empty()),
     ] {
         errors.check_if_set(path.child(field), value, names::dns1123_label);
+    }
+    if let Some(name) = &spec.runtime_class_name {
+        errors.check(
+            path.child("runtimeClassName"),
+            name,
+            names::dns1123_subdomain,
+        );
     }
     if let Some(name) = spec.hostname_override.as_deref() {
         let path = path.child("hostnameOverride");
@@ -249,7 +272,7 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
         errors.invalid(servers_path, servers, detail);
     }
     for (i, server) in servers.iter().enumerate() {
-        names::validate_ip(errors, servers_path.index(i), server);
+        addresses::validate_ip(errors, servers_path.index(i), server);
     }
     if searches.len() > 32 {
         let detail = "must not have more than 32 search paths";
@@ -266,8 +289,9 @@ fn validate_dns(errors: &mut Errors, path: &Path<'_>, config: Option<&PodDNSConf
         .filter(|(_, search)| *search != ".")
     {
         let search = search.strip_suffix('.').unwrap_or(search);
-        // Underscores are allowed since Kubernetes 1.34, because resolvers accept them.
-        let plain = search.replace('_', "x");
+        // A label may begin with an underscore, and have more of them where it may have hyphens.
+        let label = |label: &str| label.strip_prefix('_').unwrap_or(label).replace('_', "-");
+        let plain = search.split('.').map(label).collect::<Vec<_>>().join(".");
         errors.invalid_each(
             searches_path.index(i),
             search,
@@ -307,7 +331,7 @@ fn validate_host_users(errors: &mut Errors, path: &Path<'_>, spec: &PodSpec) {
 
 fn validate_host_aliases(errors: &mut Errors, path: &Path<'_>, aliases: &[HostAlias]) {
     for (path, alias) in path.items(aliases) {
-        names::validate_ip(errors, path.child("ip"), &alias.ip);
+        addresses::validate_ip(errors, path.child("ip"), &alias.ip);
         for (path, name) in path.child("hostnames").items(alias.hostnames.or_empty()) {
             errors.check(path, name, names::dns1123_subdomain);
         }

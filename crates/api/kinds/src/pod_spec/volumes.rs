@@ -1,7 +1,6 @@
 //! Validation of a pod's volumes.
 //!
-//! Sources that Kontiki's nodes support are validated fully. For those that need a vendor's driver, `sources` only checks the
-//! required fields.
+//! Sources that Kontiki's nodes support are validated here. Those that need a vendor's driver are validated in `sources`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,29 +15,34 @@ use kontiki_apimachinery::names;
 use super::env::{VOLUME_FIELDS, validate_field_selector, validate_resource_selector};
 use super::{projected, sources};
 use crate::core::persistent_volume_claim;
+use crate::validation::validate_template_metadata;
 
 /// The volumes of a pod by name.
 pub type Volumes<'a> = BTreeMap<&'a str, &'a Volume>;
 
-/// Validates the volumes and returns those with a valid name. `pod` is the pod's name, or empty in a template.
+/// Validates the volumes and returns the valid ones. `pod` is the pod's name, or `None` in a template.
 pub fn validate<'a>(
     errors: &mut Errors,
     path: &Path<'_>,
     volumes: &'a [Volume],
-    pod: &str,
+    pod: Option<&str>,
 ) -> Volumes<'a> {
     let mut valid = Volumes::new();
     // The claims that will be created for this pod's ephemeral volumes.
     let ephemeral_claims: BTreeSet<String> = volumes
         .iter()
-        .filter(|volume| volume.ephemeral.is_some() && !pod.is_empty())
-        .map(|volume| format!("{pod}-{}", volume.name))
+        .filter(|volume| volume.ephemeral.is_some())
+        .filter_map(|volume| Some(format!("{}-{}", pod?, volume.name)))
         .collect();
     for (path, volume) in path.items(volumes) {
         let error_count = errors.0.len();
+        validate_source(errors, &path, volume, pod);
         errors.check_required(path.child("name"), &volume.name, names::dns1123_label);
         if valid.contains_key(volume.name.as_str()) {
             errors.duplicate(path.child("name"), volume.name.as_str());
+        }
+        if errors.0.len() == error_count {
+            valid.insert(&volume.name, volume);
         }
         let claim = volume.persistent_volume_claim.as_ref();
         let claim = claim.map_or("", |claim| claim.claim_name.as_str());
@@ -47,57 +51,52 @@ pub fn validate<'a>(
             let detail = "must not reference a PVC that gets created for an ephemeral volume";
             errors.invalid(path, claim, detail);
         }
-        let has_valid_name = errors.0.len() == error_count;
-        validate_source(errors, &path, volume, pod);
-        if has_valid_name {
-            valid.insert(&volume.name, volume);
-        }
     }
     valid
 }
 
-/// The names of the sources that are set, in alphabetical order.
-fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> + Clone {
+/// The names of the sources that are set, in the order in which upstream looks for the one to validate.
+fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> {
     let all = [
+        ("emptyDir", volume.empty_dir.is_some()),
+        ("hostPath", volume.host_path.is_some()),
+        ("gitRepo", volume.git_repo.is_some()),
+        ("gcePersistentDisk", volume.gce_persistent_disk.is_some()),
         (
             "awsElasticBlockStore",
             volume.aws_elastic_block_store.is_some(),
         ),
-        ("azureDisk", volume.azure_disk.is_some()),
-        ("azureFile", volume.azure_file.is_some()),
-        ("cephfs", volume.cephfs.is_some()),
-        ("cinder", volume.cinder.is_some()),
-        ("configMap", volume.config_map.is_some()),
-        ("csi", volume.csi.is_some()),
-        ("downwardAPI", volume.downward_api.is_some()),
-        ("emptyDir", volume.empty_dir.is_some()),
-        ("ephemeral", volume.ephemeral.is_some()),
-        ("fc", volume.fc.is_some()),
-        ("flexVolume", volume.flex_volume.is_some()),
-        ("flocker", volume.flocker.is_some()),
-        ("gcePersistentDisk", volume.gce_persistent_disk.is_some()),
-        ("gitRepo", volume.git_repo.is_some()),
-        ("glusterfs", volume.glusterfs.is_some()),
-        ("hostPath", volume.host_path.is_some()),
-        ("image", volume.image.is_some()),
-        ("iscsi", volume.iscsi.is_some()),
+        ("secret", volume.secret.is_some()),
         ("nfs", volume.nfs.is_some()),
+        ("iscsi", volume.iscsi.is_some()),
+        ("glusterfs", volume.glusterfs.is_some()),
+        ("flocker", volume.flocker.is_some()),
         (
             "persistentVolumeClaim",
             volume.persistent_volume_claim.is_some(),
         ),
+        ("rbd", volume.rbd.is_some()),
+        ("cinder", volume.cinder.is_some()),
+        ("cephfs", volume.cephfs.is_some()),
+        ("quobyte", volume.quobyte.is_some()),
+        ("downwardAPI", volume.downward_api.is_some()),
+        ("fc", volume.fc.is_some()),
+        ("flexVolume", volume.flex_volume.is_some()),
+        ("configMap", volume.config_map.is_some()),
+        ("azureFile", volume.azure_file.is_some()),
+        ("vsphereVolume", volume.vsphere_volume.is_some()),
         (
             "photonPersistentDisk",
             volume.photon_persistent_disk.is_some(),
         ),
         ("portworxVolume", volume.portworx_volume.is_some()),
-        ("projected", volume.projected.is_some()),
-        ("quobyte", volume.quobyte.is_some()),
-        ("rbd", volume.rbd.is_some()),
-        ("scaleIO", volume.scale_io.is_some()),
-        ("secret", volume.secret.is_some()),
+        ("azureDisk", volume.azure_disk.is_some()),
         ("storageos", volume.storageos.is_some()),
-        ("vsphereVolume", volume.vsphere_volume.is_some()),
+        ("projected", volume.projected.is_some()),
+        ("scaleIO", volume.scale_io.is_some()),
+        ("csi", volume.csi.is_some()),
+        ("ephemeral", volume.ephemeral.is_some()),
+        ("image", volume.image.is_some()),
     ];
     all.into_iter()
         .filter(|(_, is_set)| *is_set)
@@ -105,53 +104,73 @@ fn set_sources(volume: &Volume) -> impl Iterator<Item = &'static str> + Clone {
 }
 
 /// Validates the source of a volume, and that there is exactly one.
-fn validate_source(errors: &mut Errors, path: &Path<'_>, volume: &Volume, pod: &str) {
-    let specified = set_sources(volume);
-    if specified.clone().next().is_none() {
-        errors.required(*path, "must specify a volume type");
+fn validate_source(errors: &mut Errors, path: &Path<'_>, volume: &Volume, pod: Option<&str>) {
+    let mut specified = set_sources(volume);
+    let Some(first) = specified.next() else {
+        return errors.required(*path, "must specify a volume type");
+    };
+    validate_source_of_type(errors, path, first, volume, pod);
+    for extra in specified {
+        // Upstream misspells this field in this message.
+        let extra = if extra == "downwardAPI" {
+            "downwarAPI"
+        } else {
+            extra
+        };
+        sources::forbid_extra(errors, path, extra);
     }
-    for extra in specified.clone().skip(1) {
-        errors.forbidden(path.child(extra), "may not specify more than 1 volume type");
-    }
-    // Serializing the volume is slow, so it is only done for the rare sources that need it.
-    let mut shared = specified.filter(|name| sources::has_rules(name)).peekable();
-    if shared.peek().is_some() {
-        let tree = to_value(volume);
-        for name in shared {
-            sources::validate(errors, &path.child(name), name, &tree[name]);
-        }
-    }
-    if let Some(source) = &volume.host_path {
-        validate_host_path(errors, &path.child("hostPath"), source);
-    }
-    if let Some(source) = &volume.empty_dir {
-        validate_empty_dir(errors, &path.child("emptyDir"), source);
-    }
-    if let Some(source) = &volume.secret {
-        validate_secret(errors, &path.child("secret"), source);
-    }
-    if let Some(source) = &volume.config_map {
-        validate_config_map(errors, &path.child("configMap"), source);
-    }
-    if let Some(source) = &volume.downward_api {
-        validate_downward_api(errors, &path.child("downwardAPI"), source);
-    }
-    if let Some(claim) = &volume.persistent_volume_claim
-        && claim.claim_name.is_empty()
+    if let Some(iscsi) = &volume.iscsi
+        && iscsi.initiator_name.is_some()
+        && sources::is_long_interface(&volume.name, &iscsi.target_portal)
     {
-        errors.required(path.child("persistentVolumeClaim.claimName"), "");
+        errors.invalid(
+            path.child("name"),
+            volume.name.as_str(),
+            sources::LONG_INTERFACE,
+        );
     }
-    if let Some(source) = &volume.projected {
-        projected::validate(errors, &path.child("projected"), source);
-    }
-    if let Some(source) = &volume.csi {
-        validate_csi(errors, &path.child("csi"), source);
-    }
-    if let Some(source) = &volume.ephemeral {
-        validate_ephemeral(errors, path, source, &volume.name, pod);
-    }
-    if let Some(source) = &volume.image {
-        validate_image(errors, &path.child("image"), source);
+}
+
+fn validate_source_of_type(
+    errors: &mut Errors,
+    volume_path: &Path<'_>,
+    field: &str,
+    volume: &Volume,
+    pod: Option<&str>,
+) {
+    let path = &volume_path.child(field);
+    if let ("emptyDir", Some(source)) = (field, &volume.empty_dir) {
+        validate_empty_dir(errors, path, source);
+    } else if let ("hostPath", Some(source)) = (field, &volume.host_path) {
+        validate_host_path(errors, path, source);
+    } else if let ("secret", Some(source)) = (field, &volume.secret) {
+        validate_secret(errors, path, source);
+    } else if let ("configMap", Some(source)) = (field, &volume.config_map) {
+        validate_config_map(errors, path, source);
+    } else if let ("downwardAPI", Some(source)) = (field, &volume.downward_api) {
+        validate_downward_api(errors, path, source);
+    } else if let ("persistentVolumeClaim", Some(claim)) = (field, &volume.persistent_volume_claim)
+    {
+        if claim.claim_name.is_empty() {
+            errors.required(path.child("claimName"), "");
+        }
+    } else if let ("projected", Some(source)) = (field, &volume.projected) {
+        projected::validate(errors, path, source);
+    } else if let ("csi", Some(source)) = (field, &volume.csi) {
+        validate_csi(errors, path, source);
+    } else if let ("ephemeral", Some(source)) = (field, &volume.ephemeral) {
+        validate_ephemeral(
+            errors,
+            volume_path,
+            source,
+            &volume.name,
+            pod.unwrap_or_default(),
+        );
+    } else if let ("image", Some(source)) = (field, &volume.image) {
+        validate_image(errors, path, source, pod.is_some());
+    } else {
+        // Serializing the volume is slow, but these sources are rare.
+        sources::validate(errors, volume_path, field, &to_value(volume)[field]);
     }
 }
 
@@ -220,9 +239,10 @@ fn validate_ephemeral(
     }
 }
 
-fn validate_image(errors: &mut Errors, path: &Path<'_>, source: &ImageVolumeSource) {
+/// A template may leave the reference to a controller that fills it in.
+fn validate_image(errors: &mut Errors, path: &Path<'_>, source: &ImageVolumeSource, is_pod: bool) {
     const POLICIES: &[&str] = &["Always", "IfNotPresent", "Never"];
-    if source.reference.or_empty().is_empty() {
+    if is_pod && source.reference.or_empty().is_empty() {
         errors.required(path.child("reference"), "");
     }
     let path = path.child("pullPolicy");
@@ -240,28 +260,13 @@ fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &CSIVolumeSource) 
     }
 }
 
-/// Validates the template of a claim. The pod determines the name of the claim, so the template's metadata can only contain
-/// labels and annotations.
 fn validate_claim_template(
     errors: &mut Errors,
     path: &Path<'_>,
     template: &PersistentVolumeClaimTemplate,
 ) {
     if let Some(metadata) = &template.metadata {
-        let metadata_path = path.child("metadata");
-        let annotations = metadata.annotations.as_ref();
-        names::validate_annotation_map(errors, &metadata_path.child("annotations"), annotations);
-        names::validate_label_map(
-            errors,
-            &metadata_path.child("labels"),
-            metadata.labels.as_ref(),
-        );
-        let fields = to_value(metadata);
-        let fields = fields.as_object().into_iter().flatten();
-        for (field, _) in fields.filter(|(field, _)| !matches!(&***field, "annotations" | "labels"))
-        {
-            errors.forbidden(metadata_path.child(field), "cannot be set");
-        }
+        validate_template_metadata(errors, &path.child("metadata"), metadata);
     }
     persistent_volume_claim::validate_spec(errors, &path.child("spec"), &template.spec);
 }

@@ -14,13 +14,15 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::go_quote;
 use kontiki_apimachinery::field_path::{OrEmpty, Path};
+use kontiki_apimachinery::ip;
 use kontiki_apimachinery::json::{decode, find};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 
-use super::annotations::{APP_ARMOR_PREFIX, Annotations, lacks_field};
+pub use self::placement::warn_node_selector_term;
+use super::annotations::{APP_ARMOR_PREFIX, Annotations, CONTAINER_SECCOMP, SECCOMP, lacks_field};
 
 /// Stop looking for conflicts after this many bytes of warnings, which is more than a response can carry.
 const MAX_WARNING_BYTES: usize = 16 * 1024;
@@ -41,10 +43,6 @@ const DEPRECATED_ANNOTATIONS: &[(&str, &str)] = &[
     ),
 ];
 
-/// The legacy seccomp annotation of a pod.
-const SECCOMP: &str = "seccomp.security.alpha.kubernetes.io/pod";
-/// The prefix of a container's legacy seccomp annotation, followed by its name.
-const CONTAINER_SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const SECCOMP_WARNING: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
 const APP_ARMOR_WARNING: &str = "deprecated since v1.30; use the \"appArmorProfile\" field instead";
 
@@ -174,7 +172,25 @@ fn pod_spec_warnings(path: &str, annotations: &Annotations, spec: &PodSpec) -> V
         &path.child("affinity"),
         spec.affinity.as_ref(),
     );
+    warn_addresses(&mut warnings, &path, spec);
     warnings
+}
+
+fn warn_addresses(warnings: &mut Vec<String>, path: &Path<'_>, spec: &PodSpec) {
+    if let Some(config) = &spec.dns_config {
+        for (path, server) in path
+            .child("dnsConfig.nameservers")
+            .items(config.nameservers.or_empty())
+        {
+            warnings.extend(ip::warnings(&path.to_string(), server));
+        }
+    }
+    for (path, alias) in path
+        .child("hostAliases")
+        .items(spec.host_aliases.or_empty())
+    {
+        warnings.extend(ip::warnings(&path.child("ip").to_string(), &alias.ip));
+    }
 }
 
 /// Whether there are already more warnings than a response can carry. The number of conflicts can be quadratic in the size of a
@@ -294,10 +310,20 @@ fn has_source(volume: &Volume, source: &str) -> bool {
 pub fn fractional_storage(
     path: impl fmt::Display,
     spec: Option<&k8s_openapi::api::core::v1::PersistentVolumeClaimSpec>,
-) -> Option<String> {
-    let requests = spec?.resources.as_ref()?.requests.as_ref()?;
-    let amount = requests.get("storage")?;
-    fractional_bytes(format_args!("{path}.resources.requests[storage]"), amount)
+) -> Vec<String> {
+    let Some(resources) = spec.and_then(|spec| spec.resources.as_ref()) else {
+        return Vec::new();
+    };
+    [
+        ("requests", &resources.requests),
+        ("limits", &resources.limits),
+    ]
+    .into_iter()
+    .filter_map(|(list, amounts)| {
+        let amount = amounts.as_ref()?.get("storage")?;
+        fractional_bytes(format_args!("{path}.resources.{list}[storage]"), amount)
+    })
+    .collect()
 }
 
 fn fractional_bytes(path: impl fmt::Display, amount: &RawQuantity) -> Option<String> {

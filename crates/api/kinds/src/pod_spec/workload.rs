@@ -33,12 +33,26 @@ pub fn validate_selector(errors: &mut Errors, object: &Value) -> Option<LabelSel
     Some(selector)
 }
 
+/// Whether a selector is so invalid that it cannot be compared with labels.
+pub fn is_malformed(selector: &LabelSelector) -> bool {
+    let mut errors = Errors::default();
+    label_selector::validate(&mut errors, &SPEC, Some(selector));
+    !errors.0.is_empty()
+}
+
 /// Validates the pod template of a Deployment or ReplicaSet.
 pub fn validate_template(
     errors: &mut Errors,
     template: Option<&PodTemplateSpec>,
     selector: Option<&LabelSelector>,
 ) {
+    if let Some(selector) = selector.filter(|selector| is_malformed(selector)) {
+        return errors.invalid(
+            SPEC.child("selector"),
+            to_value(selector),
+            "invalid label selector",
+        );
+    }
     let path = SPEC.child("template");
     let Some(template) = template else {
         return errors.required(path, "");
@@ -66,24 +80,6 @@ pub fn validate_always_running(
     }
 }
 
-/// GCE persistent disks of replicated pods must be read-only.
-pub fn validate_read_only_disks(errors: &mut Errors, path: &Path<'_>, template: &PodTemplateSpec) {
-    let list_path = path.child("spec.volumes");
-    let volumes = template
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.volumes.as_ref());
-    for (i, volume) in volumes.into_iter().flatten().enumerate() {
-        let disk = volume.gce_persistent_disk.as_ref();
-        if disk.is_some_and(|disk| disk.read_only != Some(true)) {
-            let detail = "must be true for replicated pods > 1; GCE PD can only be mounted on multiple \
-                          machines if it is read-only";
-            let path = list_path.index(i);
-            errors.invalid(path.child("gcePersistentDisk.readOnly"), false, detail);
-        }
-    }
-}
-
 /// The number in a percentage such as `25%`.
 pub fn parse_percent(value: &IntOrString) -> Option<u64> {
     let IntOrString::String(text) = value else {
@@ -92,9 +88,15 @@ pub fn parse_percent(value: &IntOrString) -> Option<u64> {
     text.strip_suffix('%')?.parse().ok()
 }
 
-/// Whether `value` is `0` or `0%`.
+/// Whether `value` is `0` or `0%`. As upstream, a string that is no number counts as 0.
 pub fn is_zero(value: &IntOrString) -> bool {
-    matches!(value, IntOrString::Int(0)) || parse_percent(value) == Some(0)
+    match value {
+        IntOrString::Int(number) => *number == 0,
+        IntOrString::String(text) => {
+            let number = text.strip_suffix('%').unwrap_or(text);
+            number.parse::<i64>().unwrap_or_default() == 0
+        }
+    }
 }
 
 /// Requires a non-negative integer or a percentage.
@@ -121,7 +123,7 @@ pub fn validate_collision_count(errors: &mut Errors, new: &Value, old: &Value) {
     }
 }
 
-/// The selector must match the template's labels. A missing selector matches nothing.
+/// The selector must match the template's labels. A missing selector matches nothing, and a malformed one has its own errors.
 pub fn validate_template_matches(
     errors: &mut Errors,
     path: &Path<'_>,
@@ -132,7 +134,9 @@ pub fn validate_template_matches(
         .metadata
         .as_ref()
         .and_then(|metadata| metadata.labels.as_ref());
-    if !selector.is_some_and(|selector| label_selector::matches(selector, labels)) {
+    if !selector
+        .is_some_and(|selector| label_selector::matches(selector, labels) || is_malformed(selector))
+    {
         let detail = "`selector` does not match template `labels`";
         errors.invalid(path.child("metadata.labels"), to_value(&labels), detail);
     }

@@ -6,6 +6,7 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
 use kontiki_apimachinery::json::{decode, default_if_null, ensure_object, list, object_mut};
+use kontiki_apimachinery::meta;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::{Value, json};
 
@@ -19,11 +20,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csidriver",
     namespaced: false,
     columns: COLUMNS,
-    has_generation: true,
     unconditional_update: false,
     returns_deleted: true,
     hooks: Hooks {
         default,
+        // As upstream, the generation is absent until the spec changes for the first time.
+        prepare_update: meta::update_generation,
         validate,
         row,
         ..Hooks::NONE

@@ -12,9 +12,7 @@ use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new, decode_old};
 
-const MAX_ID_BYTES: usize = 192;
-/// The limit for a CSINode that already has a longer node ID.
-const MAX_OLD_ID_BYTES: usize = 256;
+const MAX_ID_BYTES: usize = 256;
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csinode",
@@ -45,16 +43,10 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let old: Vec<CSINodeDriver> = old
         .and_then(|old| decode_old(old, "/spec/drivers"))
         .unwrap_or_default();
-    let is_long = |driver: &CSINodeDriver| driver.node_id.len() > MAX_ID_BYTES;
-    let max_id = if old.iter().any(is_long) {
-        MAX_OLD_ID_BYTES
-    } else {
-        MAX_ID_BYTES
-    };
     let list_path = SPEC.child("drivers");
     let mut names = BTreeSet::new();
     for (i, driver) in new.iter().enumerate() {
-        validate_driver(&mut errors, &list_path.index(i), driver, max_id);
+        validate_driver(&mut errors, &list_path.index(i), driver);
         if !names.insert(driver.name.as_str()) {
             let path = list_path.index(i);
             errors.duplicate(path.child("name"), driver.name.as_str());
@@ -77,13 +69,13 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     errors.0
 }
 
-fn validate_driver(errors: &mut Errors, path: &Path<'_>, driver: &CSINodeDriver, max_id: usize) {
+fn validate_driver(errors: &mut Errors, path: &Path<'_>, driver: &CSINodeDriver) {
     validate_csi_driver_name(errors, path.child("name"), &driver.name);
     let id_path = path.child("nodeID");
     if driver.node_id.is_empty() {
         errors.required(id_path, "");
-    } else if driver.node_id.len() > max_id {
-        let detail = format!("must be {max_id} characters or less");
+    } else if driver.node_id.len() > MAX_ID_BYTES {
+        let detail = format!("must be {MAX_ID_BYTES} characters or less");
         errors.invalid(id_path, driver.node_id.as_str(), detail);
     }
     let count = driver
@@ -123,10 +115,10 @@ mod tests {
         check_creates(&KIND, &node, &[
             ("/spec/drivers/0/name", json!(""), "spec.drivers[0].name: Required value"),
             ("/spec/drivers/0/nodeID", json!(""), "spec.drivers[0].nodeID: Required value"),
-            ("/spec/drivers/0/nodeID", json!("n".repeat(193)),
+            ("/spec/drivers/0/nodeID", json!("n".repeat(257)),
              &format!(
-                 "spec.drivers[0].nodeID: Invalid value: \"{}\": must be 192 characters or less",
-                 "n".repeat(193)
+                 "spec.drivers[0].nodeID: Invalid value: \"{}\": must be 256 characters or less",
+                 "n".repeat(257)
              )),
             ("/spec/drivers/0/allocatable", json!({"count": -1}),
              "spec.drivers[0].allocatable.count: Invalid value: -1: must be greater than or equal to 0"),

@@ -6,31 +6,21 @@ use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::{label_selector, names};
-use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
-use kontiki_scheme::table;
+use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
 use crate::deprecated_labels;
+use crate::rbac::role;
 use crate::validation::{decode_new, validate_immutable};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "csistoragecapacity",
-    columns: &[
-        Column::NAME,
-        Column::text(
-            "StorageClassName",
-            "The name of the StorageClass that the reported capacity applies to.",
-        ),
-        Column::text(
-            "Capacity",
-            "The value reported by the CSI driver in its GetCapacityResponse.",
-        ),
-    ],
+    columns: role::COLUMNS,
     unconditional_update: false,
     hooks: Hooks {
         validate,
         warnings,
-        row,
+        row: role::row,
         ..Hooks::NONE
     },
     ..BuiltIn::new::<CSIStorageCapacity>()
@@ -85,13 +75,6 @@ fn warnings(new: &Value, _: Option<&Value>) -> Vec<String> {
     expressions.chain(labels).collect()
 }
 
-fn row(capacity: &Value, _: u64) -> Vec<Value> {
-    vec![
-        text(capacity, "/storageClassName").into(),
-        table::text(capacity, "/capacity", "<unset>"),
-    ]
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -118,7 +101,6 @@ mod tests {
             ("/nodeTopology", json!({}), "nodeTopology: Invalid value: {}: field is immutable"),
         ]);
         let capacity = created(&KIND, &capacity);
-        assert_eq!(KIND.row(&capacity, 0)[1..], ["fast", "10Gi"]);
         assert_eq!(
             warnings(&capacity, None),
             [

@@ -12,6 +12,7 @@ use kontiki_apimachinery::names::validate_csi_driver_name;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
+use crate::core::persistent_volume::validate_inline;
 use crate::validation::{SPEC, decode_new, validate_immutable};
 
 const MAX_METADATA_BYTES: usize = 256 << 10;
@@ -75,7 +76,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         (None, Some("")) => {
             errors.required(name_path, "must specify non empty persistentVolumeName");
         }
-        _ => {}
+        (Some(_), None) => {
+            let inline = &new["spec"]["source"]["inlineVolumeSpec"];
+            validate_inline(&mut errors, &source_path.child("inlineVolumeSpec"), inline);
+        }
+        (None, Some(_)) => {}
     }
     let node = spec.node_name.as_str();
     errors.check(SPEC.child("nodeName"), node, names::dns1123_subdomain);

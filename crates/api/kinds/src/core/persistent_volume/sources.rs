@@ -33,13 +33,11 @@ const SOURCES: &[&str] = &[
     "csi",
 ];
 
-const MAX_DRIVER_NAME_BYTES: usize = 63;
-/// The Secret references of a CSI source.
+/// The Secret references of a CSI source that upstream validates: all but `nodeStageSecretRef`.
 const CSI_SECRETS: &[&str] = &[
     "controllerPublishSecretRef",
     "controllerExpandSecretRef",
     "nodePublishSecretRef",
-    "nodeStageSecretRef",
     "nodeExpandSecretRef",
 ];
 
@@ -51,49 +49,67 @@ pub fn source_of(spec: &Value) -> Value {
     Value::Object(fields.collect())
 }
 
-pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+/// Validates the source in the spec of the volume `name`.
+pub fn validate(errors: &mut Errors, path: &Path<'_>, spec: &Value, name: &str) {
     let mut present = SOURCES.iter().filter(|field| spec[**field].is_object());
     let Some(field) = present.next() else {
         return errors.required(*path, "must specify a volume type");
     };
-    validate_source(errors, &path.child(field), field, &spec[*field]);
+    validate_source(errors, path, field, &spec[*field], name);
     for extra in present {
-        errors.forbidden(path.child(extra), "may not specify more than 1 volume type");
+        sources::forbid_extra(errors, path, extra);
     }
-    if spec["local"].is_object() && !spec["nodeAffinity"].is_object() {
+    if *field == "local" && !spec["nodeAffinity"].is_object() {
         let detail = "Local volume requires node affinity";
         errors.required(path.child("nodeAffinity"), detail);
     }
 }
 
-fn validate_source(errors: &mut Errors, field_path: &Path<'_>, field: &str, source: &Value) {
-    let path = text(source, "/path");
+fn validate_source(errors: &mut Errors, spec: &Path<'_>, field: &str, source: &Value, name: &str) {
+    sources::validate(errors, spec, field, source);
+    let field_path = &spec.child(field);
     match field {
-        "hostPath" | "local" => {
-            if path.is_empty() {
-                errors.required(field_path.child("path"), "");
+        "hostPath" | "local" => match text(source, "/path") {
+            "" => errors.required(field_path.child("path"), ""),
+            path => {
+                names::validate_no_backsteps(errors, field_path.child("path"), path);
+                let path_type = source["type"].as_str();
+                volumes::validate_host_path_type(errors, field_path.child("type"), path_type);
             }
-            names::validate_no_backsteps(errors, field_path.child("path"), path);
-            let path_type = source["type"].as_str();
-            volumes::validate_host_path_type(errors, field_path.child("type"), path_type);
-        }
+        },
         "csi" => validate_csi(errors, field_path, source),
-        _ => sources::validate(errors, field_path, field, source),
+        "cinder" | "storageos" => {
+            sources::require_in_secret_ref(errors, field_path, source, "namespace")
+        }
+        "iscsi" => {
+            sources::require_in_secret_ref(errors, field_path, source, "name");
+            let portal = text(source, "/targetPortal");
+            if source["initiatorName"].is_string() && sources::is_long_interface(name, portal) {
+                errors.invalid(
+                    field_path.child("targetportal"),
+                    portal,
+                    sources::LONG_INTERFACE,
+                );
+            }
+        }
+        "glusterfs" => {
+            if let Some(namespace) = source["endpointsNamespace"].as_str() {
+                errors.check(
+                    field_path.child("endpointsNamespace"),
+                    namespace,
+                    names::dns1123_label,
+                );
+            }
+        }
+        "azureFile" if source["secretNamespace"] == "" => {
+            errors.required(field_path.child("secretNamespace"), "");
+        }
+        _ => {}
     }
 }
 
 fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
-    let driver = text(source, "/driver");
-    let driver_path = path.child("driver");
-    if driver.is_empty() {
-        errors.required(driver_path, "");
-    } else {
-        if driver.len() > MAX_DRIVER_NAME_BYTES {
-            errors.too_long(driver_path, MAX_DRIVER_NAME_BYTES);
-        }
-        let messages = names::dns1123_subdomain(&driver.to_lowercase());
-        errors.invalid_each(driver_path, driver, messages);
-    }
+    names::validate_csi_driver_name(errors, path.child("driver"), text(source, "/driver"));
     if text(source, "/volumeHandle").is_empty() {
         errors.required(path.child("volumeHandle"), "");
     }
@@ -101,10 +117,16 @@ fn validate_csi(errors: &mut Errors, path: &Path<'_>, source: &Value) {
         .iter()
         .filter(|field| source[**field].is_object())
     {
-        for part in ["name", "namespace"] {
-            if source[*field][part].as_str().is_none_or(str::is_empty) {
-                errors.required(path.child(field).child(part), "");
-            }
-        }
+        let (path, secret) = (path.child(field), &source[*field]);
+        errors.check_required(
+            path.child("name"),
+            text(secret, "/name"),
+            names::dns1123_subdomain,
+        );
+        errors.check_required(
+            path.child("namespace"),
+            text(secret, "/namespace"),
+            names::dns1123_label,
+        );
     }
 }

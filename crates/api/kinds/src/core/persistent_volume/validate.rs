@@ -4,14 +4,16 @@ use k8s_openapi::api::core::v1::PersistentVolumeSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::json::{diff, object_mut, semantic_eq};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources::parse;
 use serde_json::Value;
 
 use super::sources;
 use crate::core::persistent_volume_claim::{VOLUME_MODES, validate_access_modes};
+use crate::deprecated_labels;
 use crate::pod_spec::placement;
-use crate::validation::{SPEC, decode_new, validate_immutable};
+use crate::validation::{SPEC, decode_field, decode_new, deep_equal, validate_immutable};
 
 const RECLAIM_POLICIES: &[&str] = &["Delete", "Recycle", "Retain"];
 
@@ -38,7 +40,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             None => errors.required(field_path, "must specify required node constraints"),
         }
     }
-    sources::validate(&mut errors, &SPEC, &new["spec"]);
+    sources::validate(&mut errors, &SPEC, &new["spec"], Meta::new(new).name());
     let is_root = |path: &str| {
         let mut parts = path.split('/').filter(|part| !matches!(*part, "" | "."));
         path.starts_with('/') && parts.next().is_none()
@@ -55,6 +57,38 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         validate_update(&mut errors, new, old);
     }
     errors.0
+}
+
+/// Validates the spec of a volume that only exists in a VolumeAttachment.
+pub fn validate_inline(errors: &mut Errors, path: &Path<'_>, spec: &Value) {
+    const CONTEXT: &str = "in the context of inline volumes";
+    for field in ["claimRef", "capacity", "nodeAffinity", "storageClassName"] {
+        if !spec[field].is_null() {
+            errors.forbidden(path.child(field), format!("may not be specified {CONTEXT}"));
+        }
+    }
+    if spec["csi"].is_null() {
+        errors.required(path.child("csi"), format!("has to be specified {CONTEXT}"));
+    }
+    let modes: Vec<String> =
+        decode_field(errors, path.child("accessModes"), &spec["accessModes"]).unwrap_or_default();
+    if modes.is_empty() {
+        errors.required(path.child("accessModes"), "");
+    }
+    validate_access_modes(errors, path.child("accessModes"), &modes);
+    for (field, only, rule) in [
+        ("persistentVolumeReclaimPolicy", "Retain", "may only be"),
+        (
+            "volumeMode",
+            "Filesystem",
+            "may not specify volumeMode other than",
+        ),
+    ] {
+        if spec[field].as_str().is_some_and(|value| value != only) {
+            errors.forbidden(path.child(field), format!("{rule} {only} {CONTEXT}"));
+        }
+    }
+    sources::validate(errors, path, spec, "");
 }
 
 fn validate_capacity(errors: &mut Errors, spec: &PersistentVolumeSpec) {
@@ -106,10 +140,10 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let mut source = sources::source_of(&new["spec"]);
     let old_source = sources::source_of(&old["spec"]);
     // `controllerExpandSecretRef` may be set once.
-    if old_source["csi"].is_object() && old_source["csi"]["controllerExpandSecretRef"].is_null() {
+    if source["csi"].is_object() && old_source["csi"]["controllerExpandSecretRef"].is_null() {
         object_mut(&mut source["csi"]).remove("controllerExpandSecretRef");
     }
-    if !semantic_eq(&source, &old_source) {
+    if !deep_equal(&source, &old_source) {
         let detail = format!(
             "spec.persistentvolumesource is immutable after creation\n{}",
             diff(&old_source, &source)
@@ -119,13 +153,17 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     let (new, old) = (&new["spec"], &old["spec"]);
     let path = Path::root("volumeMode");
     validate_immutable(errors, path, &new["volumeMode"], &old["volumeMode"]);
+    if new["volumeAttributesClassName"].is_null() && !old["volumeAttributesClassName"].is_null() {
+        let detail = "update from non-nil value to nil is forbidden";
+        errors.forbidden(SPEC.child("volumeAttributesClassName"), detail);
+    }
     let (new, old) = (&new["nodeAffinity"], &old["nodeAffinity"]);
     if !old.is_null() && !semantic_eq(&with_current_labels(old), &with_current_labels(new)) {
         validate_immutable(errors, Path::root("nodeAffinity"), new, old);
     }
 }
 
-/// Replaces deprecated topology labels with their successors, a change that an update may make to the node affinity.
+/// Replaces deprecated labels with their successors, a change that an update may make to the node affinity.
 fn with_current_labels(affinity: &Value) -> Value {
     match affinity {
         Value::Object(fields) => fields
@@ -133,11 +171,11 @@ fn with_current_labels(affinity: &Value) -> Value {
             .map(|(name, value)| (name.as_str(), with_current_labels(value)))
             .collect(),
         Value::Array(items) => items.iter().map(with_current_labels).collect(),
-        label if label == "failure-domain.beta.kubernetes.io/zone" => {
-            "topology.kubernetes.io/zone".into()
-        }
-        label if label == "failure-domain.beta.kubernetes.io/region" => {
-            "topology.kubernetes.io/region".into()
+        Value::String(label) => {
+            let successor = deprecated_labels::successor(label);
+            successor
+                .map_or(label.as_str(), |(_, successor)| successor)
+                .into()
         }
         other => other.clone(),
     }
@@ -205,7 +243,7 @@ mod tests {
             ("csi", json!({"volumeHandle": "h"}), "spec.csi.driver: Required value"),
             ("csi", json!({"driver": "d", "volumeHandle": "h", "nodePublishSecretRef": {"name": "s"}}),
              "spec.csi.nodePublishSecretRef.namespace: Required value"),
-            ("iscsi", json!({"targetPortal": "p", "iqn": "iqn.x", "lun": 256}),
+            ("iscsi", json!({"targetPortal": "p", "iqn": "iqn.2001-04.com.example:disk", "lun": 256}),
              "spec.iscsi.lun: Invalid value: 256: must be between 0 and 255, inclusive"),
         ] {
             let mut object = volume();

@@ -4,16 +4,15 @@
 use k8s_openapi::api::core::v1::PersistentVolumeClaimSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
-use kontiki_apimachinery::json::{diff, list, object_mut, semantic_eq, text};
+use kontiki_apimachinery::json::{diff, list, object_mut, text};
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::quantity::Quantity;
 use kontiki_apimachinery::{label_selector, names};
 use serde_json::Value;
 
 use super::CLASS_ANNOTATION;
-use crate::validation::{SPEC, decode_new, validate_immutable_in_spec};
+use crate::validation::{SPEC, decode_new, deep_equal, validate_immutable};
 
 const ACCESS_MODES: &[&str] = &[
     "ReadOnlyMany",
@@ -22,6 +21,14 @@ const ACCESS_MODES: &[&str] = &[
     "ReadWriteOncePod",
 ];
 pub const VOLUME_MODES: &[&str] = &["Block", "Filesystem"];
+
+const RESIZE_STATES: &[&str] = &[
+    "ControllerResizeInProgress",
+    "ControllerResizeInfeasible",
+    "NodeResizeInProgress",
+    "NodeResizeInfeasible",
+    "NodeResizePending",
+];
 
 const STORAGE: &str = "/spec/resources/requests/storage";
 const ATTRIBUTES: &str = "/spec/volumeAttributesClassName";
@@ -52,7 +59,6 @@ pub fn validate_spec(errors: &mut Errors, path: &Path<'_>, spec: &PersistentVolu
     match requests.and_then(|requests| requests.get("storage")) {
         None => errors.required(storage_path, ""),
         Some(storage) => {
-            resources::validate_amount(errors, storage_path, "storage", storage);
             if parse(storage).is_some_and(|storage| storage.sign() < 1) {
                 let detail = "must be greater than zero";
                 errors.invalid(storage_path, storage.0.as_str(), detail);
@@ -85,7 +91,10 @@ pub fn validate_access_modes(errors: &mut Errors, path: Path<'_>, modes: &[Strin
         .iter()
         .filter(|mode| *mode == "ReadWriteOncePod")
         .count();
-    if exclusive_count > 0 && exclusive_count < modes.len() {
+    let supported = modes
+        .iter()
+        .filter(|mode| ACCESS_MODES.contains(&mode.as_str()));
+    if exclusive_count > 0 && exclusive_count < supported.count() {
         let detail = "may not use ReadWriteOncePod with other access modes";
         errors.forbidden(path, detail);
     }
@@ -155,7 +164,7 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
     if is_bound && let Some(requests) = requests.filter(|requests| requests.is_object()) {
         requests["storage"] = old.pointer(STORAGE).cloned().unwrap_or_default();
     }
-    if !semantic_eq(&spec, &previous) {
+    if !deep_equal(&spec, &previous) {
         let detail = format!(
             "spec is immutable after creation except resources.requests and \
              volumeAttributesClassName for bound claims\n{}",
@@ -163,18 +172,18 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value) {
         );
         errors.forbidden(SPEC, detail);
     }
-    if let (Some(size), Some(old_size)) = (amount(new, STORAGE), amount(old, STORAGE))
-        && size < old_size
-    {
+    // A missing amount is less than any other.
+    let size = amount(new, STORAGE);
+    if size < amount(old, STORAGE) {
         // A failed expansion may be rolled back, but not below the volume's capacity: volumes do not shrink.
-        let status = amount(old, "/status/capacity/storage");
-        if status.is_none_or(|status| size <= status) {
+        if size <= amount(old, "/status/capacity/storage") {
             let detail = "field can not be less than status.capacity";
             errors.forbidden(SPEC.child("resources.requests.storage"), detail);
         }
     }
     let part = |object: &Value, pointer: &str| object.pointer(pointer).cloned().unwrap_or_default();
-    validate_immutable_in_spec(errors, new, old, "volumeMode");
+    let (mode, old_mode) = (&new["spec"]["volumeMode"], &old["spec"]["volumeMode"]);
+    validate_immutable(errors, Path::root("volumeMode"), mode, old_mode);
     // Once an attributes class is applied, it can be replaced but not removed.
     let has_attributes = !part(old, "/status/currentVolumeAttributesClassName").is_null();
     let new_class = part(new, ATTRIBUTES);
@@ -209,7 +218,7 @@ fn class_may_change(errors: &mut Errors, new: &Value, old: &Value) -> bool {
     if class != previous {
         let path = Path::root("metadata.annotations");
         let class = class.unwrap_or_default();
-        errors.invalid(path.key(CLASS_ANNOTATION), class, "field is immutable");
+        errors.invalid(path.child(CLASS_ANNOTATION), class, "field is immutable");
     }
     is_first
 }
@@ -228,6 +237,9 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
         let path = status.child(field);
         let amounts = new.pointer(&format!("/status/{field}"));
         for (name, amount) in amounts.and_then(Value::as_object).into_iter().flatten() {
+            if field == "allocatedResources" && !validate_resource_key(&mut errors, path, name) {
+                continue;
+            }
             let value = amount
                 .as_str()
                 .and_then(|text| text.parse::<Quantity>().ok());
@@ -237,7 +249,32 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
             }
         }
     }
+    let path = status.child("allocatedResourceStatuses");
+    for (name, state) in new["status"]["allocatedResourceStatuses"]
+        .as_object()
+        .into_iter()
+        .flatten()
+    {
+        validate_resource_key(&mut errors, path, name);
+        if !RESIZE_STATES.iter().any(|known| state == known) {
+            errors.not_supported(path, name.as_str(), RESIZE_STATES);
+        }
+    }
     errors.0
+}
+
+/// Of Kubernetes' own resources, a claim only has `storage`. Returns whether the name is valid.
+fn validate_resource_key(errors: &mut Errors, path: Path<'_>, name: &str) -> bool {
+    let malformed = names::qualified_name(name);
+    if !malformed.is_empty() {
+        errors.invalid_each(path, name, malformed);
+        return false;
+    }
+    let is_valid = name == "storage" || (name.contains('/') && !name.contains("kubernetes.io/"));
+    if !is_valid {
+        errors.not_supported(path, name, &["storage"]);
+    }
+    is_valid
 }
 
 #[cfg(test)]

@@ -11,6 +11,8 @@ use kontiki_apimachinery::pod::restart::should_restart;
 use serde_json::{Value, json};
 
 use super::update::validate_immutable_annotations;
+use crate::addresses;
+use crate::pod_spec::security::validate_unix_id;
 use crate::validation::{decode_new, decode_old};
 
 const STATUS: Path<'_> = Path::root("status");
@@ -30,7 +32,9 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     let path = STATUS.child("qosClass");
     errors.immutable(path, &status.qos_class, &old_status.qos_class);
     validate_container_states(&mut errors, &status, &old_status, old);
+    validate_claims(&mut errors, &status, old);
     validate_addresses(&mut errors, &status);
+    validate_users(&mut errors, &status, text(old, "/spec/os/name"));
     errors.0
 }
 
@@ -103,6 +107,62 @@ fn validate_container_states(
     }
 }
 
+/// Each claim of the spec can have one status.
+fn validate_claims(errors: &mut Errors, status: &PodStatus, pod: &Value) {
+    let claims = list(pod, "/spec/resourceClaims").iter();
+    let claims: BTreeSet<&str> = claims.map(|claim| text(claim, "/name")).collect();
+    let mut seen = BTreeSet::new();
+    let statuses = status.resource_claim_statuses.or_empty();
+    for (path, status) in STATUS.child("resourceClaimStatuses").items(statuses) {
+        let name = status.name.as_str();
+        if !claims.contains(name) {
+            let detail = "must match the name of an entry in `spec.resourceClaims`";
+            errors.invalid(path.child("name"), name, detail);
+        }
+        if !seen.insert(name) {
+            errors.duplicate(path.child("name"), name);
+        }
+        if let Some(claim) = &status.resource_claim_name {
+            errors.check(
+                path.child("resourceClaimName"),
+                claim,
+                names::dns1123_subdomain,
+            );
+        }
+    }
+}
+
+/// Validates the users that the containers run as.
+fn validate_users(errors: &mut Errors, status: &PodStatus, os: &str) {
+    for (field, statuses) in [
+        ("containerStatuses", &status.container_statuses),
+        ("initContainerStatuses", &status.init_container_statuses),
+        (
+            "ephemeralContainerStatuses",
+            &status.ephemeral_container_statuses,
+        ),
+    ] {
+        for (path, status) in STATUS.child(field).items(statuses.or_empty()) {
+            let Some(user) = status.user.as_ref().and_then(|user| user.linux.as_ref()) else {
+                continue;
+            };
+            let path = path.child("user.linux");
+            if os == "windows" {
+                errors.forbidden(path, "cannot be set for a windows pod");
+                continue;
+            }
+            validate_unix_id(errors, path.child("uid"), Some(user.uid));
+            validate_unix_id(errors, path.child("gid"), Some(user.gid));
+            for (path, id) in path
+                .child("supplementalGroups")
+                .items(user.supplemental_groups.or_empty())
+            {
+                validate_unix_id(errors, path, Some(*id));
+            }
+        }
+    }
+}
+
 /// Validates `podIPs` and `hostIPs`.
 fn validate_addresses(errors: &mut Errors, status: &PodStatus) {
     let pod_ips: Vec<&str> = status
@@ -136,7 +196,7 @@ fn validate_observed_generation(errors: &mut Errors, path: &Path<'_>, generation
 
 fn validate_one_ip_per_family(errors: &mut Errors, list: &Path<'_>, addresses: &[&str]) {
     for (i, address) in addresses.iter().enumerate() {
-        names::validate_ip(errors, list.index(i), address);
+        addresses::validate_ip(errors, list.index(i), address);
     }
     let ipv6_count = addresses.iter().filter(|ip| ip.contains(':')).count();
     if ipv6_count > 1 || addresses.len() - ipv6_count > 1 {

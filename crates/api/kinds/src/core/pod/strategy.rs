@@ -21,6 +21,10 @@ pub fn default(pod: &mut Value) {
     let spec = ensure_object(object_mut(pod), "spec");
     defaults::pod_spec(spec);
     default_if_null(spec, "enableServiceLinks", true);
+    let grace = spec.get_mut("terminationGracePeriodSeconds");
+    if let Some(grace) = grace.filter(|grace| grace.as_i64().is_some_and(i64::is_negative)) {
+        *grace = 1.into();
+    }
     let host_network = spec.get("hostNetwork") == Some(&Value::Bool(true));
     for list in ["containers", "initContainers"] {
         for container in items_mut(spec, list) {
@@ -124,19 +128,14 @@ fn merge_into_selector(
         return;
     };
     // A retried create already has the requirements that the first attempt added.
-    let mut present: HashSet<Value> = selector
+    let present: HashSet<Value> = selector
         .get("matchExpressions")
         .and_then(Value::as_array)
         .into_iter()
         .flatten()
         .cloned()
         .collect();
-    let mut seen = HashSet::new();
-    for key in keys
-        .iter()
-        .filter_map(Value::as_str)
-        .filter(|key| seen.insert(*key))
-    {
+    for key in keys.iter().filter_map(Value::as_str) {
         if budget.is_exceeded() {
             return;
         }
@@ -148,7 +147,7 @@ fn merge_into_selector(
             .or_insert_with(|| json!([]));
         let requirement = json!({"key": key, "operator": operator, "values": [value]});
         if let Some(list) = list.as_array_mut()
-            && present.insert(requirement.clone())
+            && !present.contains(&requirement)
         {
             // The requirement that exceeds the budget is added too, so that the pod is too large to be stored.
             let _ = budget.charge(Size::measure(&requirement));

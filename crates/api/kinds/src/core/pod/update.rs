@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::{NodeAffinity, PodSpec, Toleration};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
-use kontiki_apimachinery::json::{diff, list, semantic_eq, text};
+use kontiki_apimachinery::json::{diff, list, text};
 use kontiki_apimachinery::meta::Meta;
 use serde_json::{Value, json};
 
 use crate::pod_spec::annotations::Annotations;
 use crate::pod_spec::{annotations, placement, validate, validate_image_whitespace, warnings};
-use crate::validation::{SPEC, decode_new, decode_old};
+use crate::validation::{OBJECT, SPEC, decode_new, decode_old, deep_equal};
 
 const ANNOTATIONS: Path<'static> = Path::root("metadata.annotations");
 const UPDATABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,\
@@ -34,6 +34,7 @@ pub fn validate_create_with_warnings(pod: &Value) -> (Vec<FieldError>, Vec<Strin
 
 fn validate_new_pod(errors: &mut Errors, pod: &Value) -> Option<(Annotations, PodSpec)> {
     let (annotations, spec) = validate_metadata_and_spec(errors, pod, None)?;
+    annotations::validate_seccomp_matches_fields(errors, &SPEC, &annotations, &spec);
     annotations::validate_app_armor_matches_fields(errors, &SPEC, &annotations, &spec);
     if !spec.ephemeral_containers.or_empty().is_empty() {
         errors.forbidden(SPEC.child("ephemeralContainers"), "cannot be set on create");
@@ -56,6 +57,11 @@ pub(super) fn validate_metadata_and_spec(
     annotations::validate(errors, &ANNOTATIONS, &annotations, &spec);
     let name = Meta::new(pod).name();
     validate::pod_spec(errors, &SPEC, &spec, Some(name));
+    if !spec.resource_claims.or_empty().is_empty()
+        && annotations.contains_key(annotations::MIRROR_ANNOTATION)
+    {
+        errors.forbidden(OBJECT, "static pods do not support resource claims");
+    }
     if spec.service_account_name.or_empty().is_empty() {
         forbid_service_account_tokens(errors, &spec);
     }
@@ -193,7 +199,7 @@ fn validate_immutable_spec_fields(
     old_spec: &PodSpec,
 ) {
     let (new, old) = (&new["spec"], &old["spec"]);
-    if semantic_eq(new, old) {
+    if deep_equal(new, old) {
         return;
     }
     let mut munged = new.clone();
@@ -222,12 +228,9 @@ fn validate_immutable_spec_fields(
         munged[field] = old[field].clone();
     }
     if is_gated {
-        let node_affinity = old["affinity"]["nodeAffinity"].clone();
-        if !munged["affinity"].is_null() || !node_affinity.is_null() {
-            munged["affinity"]["nodeAffinity"] = node_affinity;
-        }
+        placement::copy_node_affinity(&mut munged, old);
     }
-    if !semantic_eq(&munged, old) {
+    if !deep_equal(&munged, old) {
         let diff = diff(old, &munged);
         let detail = format!("pod updates may not change fields other than {UPDATABLE}\n{diff}");
         errors.forbidden(SPEC, detail);

@@ -71,6 +71,14 @@ pub(super) fn warn(warnings: &mut Vec<String>, volumes: &[Volume]) {
         if let Some(source) = &volume.projected {
             let files = source.sources.or_empty().iter().flat_map(projected_files);
             warn_about(&|| "Projected".to_owned(), &files.collect::<Vec<_>>());
+            if source
+                .sources
+                .or_empty()
+                .contains(&VolumeProjection::default())
+            {
+                let name = go_quote(&volume.name);
+                warnings.push(format!("volume {name} (Projected) has no sources provided"));
+            }
         }
     }
 }

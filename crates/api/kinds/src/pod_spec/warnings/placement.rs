@@ -2,7 +2,9 @@
 
 use k8s_openapi::api::core::v1::{Affinity, NodeSelectorTerm, PodAffinityTerm, PodSpec};
 use kontiki_apimachinery::field_path::{OrEmpty, Path};
+use kontiki_apimachinery::names::label_value;
 
+use super::is_full;
 use crate::deprecated_labels;
 
 const NO_SELECTOR: &str = "a null labelSelector results in matching no pod";
@@ -33,6 +35,7 @@ pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec
         let list_path = path.child("preferredDuringSchedulingIgnoredDuringExecution");
         for (path, item) in list_path.items(preferred) {
             warn_node_selector_term(warnings, &path.child("preference"), &item.preference);
+            warn_invalid_values(warnings, &path.child("preference"), &item.preference);
         }
     }
     let list_path = path.child("topologySpreadConstraints");
@@ -47,7 +50,29 @@ pub(super) fn warn_node_labels(warnings: &mut Vec<String>, path: &Path<'_>, spec
     }
 }
 
-fn warn_node_selector_term(warnings: &mut Vec<String>, path: &Path<'_>, term: &NodeSelectorTerm) {
+/// Warns about values that no label can have. Validation accepts them in a preference.
+fn warn_invalid_values(warnings: &mut Vec<String>, path: &Path<'_>, term: &NodeSelectorTerm) {
+    for (path, requirement) in path
+        .child("matchExpressions")
+        .items(term.match_expressions.or_empty())
+    {
+        for (path, value) in path.child("values").items(requirement.values.or_empty()) {
+            for message in label_value(value) {
+                if is_full(warnings) {
+                    return;
+                }
+                warnings.push(format!("{path}: {value} is invalid, {message}"));
+            }
+        }
+    }
+}
+
+/// Warns about the deprecated node labels in a term.
+pub fn warn_node_selector_term(
+    warnings: &mut Vec<String>,
+    path: &Path<'_>,
+    term: &NodeSelectorTerm,
+) {
     let list_path = path.child("matchExpressions");
     for (i, requirement) in term.match_expressions.or_empty().iter().enumerate() {
         if let Some(warning) = deprecated_labels::message(&requirement.key) {
