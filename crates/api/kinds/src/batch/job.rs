@@ -10,7 +10,7 @@ use kontiki_apimachinery::json::{
     object_mut, text,
 };
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::{label_selector, time};
+use kontiki_apimachinery::{label_selector, names, time};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::{Value, json};
 
@@ -107,12 +107,15 @@ fn default(job: &mut Value) {
         .get("template")
         .and_then(|template| template.pointer("/metadata/labels"));
     let labels = template.cloned().unwrap_or_default();
+    // Such a Job inherits the labels in `prepare_create`, together with the generated ones.
+    let awaits_selector = spec.get("manualSelector") != Some(&Value::Bool(true))
+        && spec.get("selector").is_none_or(Value::is_null);
     let metadata = ensure_object(object, "metadata");
     let unlabelled = match metadata.get("labels") {
         Some(Value::Object(labels)) => labels.is_empty(),
         _ => true,
     };
-    if unlabelled && !labels.is_null() {
+    if unlabelled && !awaits_selector && !labels.is_null() {
         metadata.insert("labels".to_owned(), labels);
     }
     defaults::workload_template(job);
@@ -137,11 +140,13 @@ fn prepare_create(job: &mut Value) {
     }
     let meta = Meta::new(job);
     let (uid, name) = (meta.uid().to_owned(), meta.name().to_owned());
+    let unlabelled = meta.labels().next().is_none();
     let spec = ensure_object(object_mut(job), "spec");
     let labels = ensure_object(
         ensure_object(ensure_object(spec, "template"), "metadata"),
         "labels",
     );
+    let has_own_labels = !labels.is_empty();
     for (label, value) in [
         (LEGACY_JOB_NAME_LABEL, &name),
         (JOB_NAME_LABEL, &name),
@@ -157,8 +162,10 @@ fn prepare_create(job: &mut Value) {
         .entry(CONTROLLER_UID_LABEL)
         .or_insert_with(|| json!(uid));
     // A Job without labels inherits those of its pods, so that one selector finds both.
-    let metadata = ensure_object(object_mut(job), "metadata");
-    metadata.entry("labels").or_insert(labels);
+    // Upstream adds labels that are all generated only after validation, so it reports no invalid name in them.
+    if unlabelled && (has_own_labels || names::label_value(&name).is_empty()) {
+        ensure_object(object_mut(job), "metadata").insert("labels".to_owned(), labels);
+    }
 }
 
 fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
@@ -256,7 +263,10 @@ mod tests {
         ] {
             assert_eq!(spec[field], value, "{field}");
         }
-        assert_eq!(job["metadata"]["labels"], json!({"app": "x"}));
+        assert_eq!(
+            job["metadata"]["labels"],
+            spec["template"]["metadata"]["labels"]
+        );
         assert_eq!(
             spec["template"]["metadata"]["labels"],
             json!({

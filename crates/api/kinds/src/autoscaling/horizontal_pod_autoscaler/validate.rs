@@ -8,7 +8,7 @@ use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
 use kontiki_apimachinery::json::{int, text};
 use kontiki_apimachinery::names::{dns1123_label, path_segment};
-use kontiki_apimachinery::pod::resources::parse;
+use kontiki_apimachinery::pod::resources::{parse, validate_container_name};
 use serde_json::Value;
 
 use crate::validation::{SPEC, decode_new};
@@ -61,6 +61,12 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     }
     for (path, metric) in SPEC.child("metrics").items(spec.metrics.or_empty()) {
         validate_metric_spec(&mut errors, &path, metric);
+    }
+    let works_without_pods =
+        |metric: &MetricSpec| matches!(metric.type_.as_str(), "Object" | "External");
+    if spec.min_replicas == Some(0) && !spec.metrics.or_empty().iter().any(works_without_pods) {
+        let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
+        errors.forbidden(SPEC.child("metrics"), detail);
     }
     if let Some(behavior) = &spec.behavior {
         let path = SPEC.child("behavior");
@@ -196,14 +202,16 @@ fn validate_source(errors: &mut Errors, path: &Path<'_>, metric: &MetricSpec) {
     } else if let Some(source) = &metric.pods {
         validate_identifier(errors, &path.child("metric"), &source.metric);
         validate_target(errors, &target_path, &source.target);
-        let average = source.target.average_value.as_ref().and_then(parse);
-        if average.is_none_or(|average| average.sign() < 1) {
+        if source.target.average_value.is_none() {
             let detail = "must specify a positive target averageValue";
             errors.required(target_path.child("averageValue"), detail);
         }
     } else if let Some(source) = &metric.resource {
         validate_resource(errors, path, &source.name, &source.target);
     } else if let Some(source) = &metric.container_resource {
+        if !source.name.is_empty() {
+            validate_container_name(errors, path.child("name"), &source.name);
+        }
         if source.container.is_empty() {
             errors.required(path.child("container"), "must specify a container");
         } else {

@@ -147,24 +147,27 @@ fn validate_success_policy(
             let detail = "at least one of succeededCount or succeededIndexes must be specified";
             errors.required(path, detail);
         }
-        let mut max = completions;
-        let mut max_source = "(the number of specified completions)";
-        if let Some(indexes) = &rule.succeeded_indexes {
-            match parse_indexes(indexes, completions) {
-                Ok(n) => {
-                    max = max.min(n);
-                    max_source = "(the number of indexes in the specified succeededIndexes field)";
-                }
-                Err(error) => {
-                    let detail = format!("error parsing succeededIndexes: {error}");
-                    errors.invalid(indexes_path, indexes.as_str(), detail);
-                }
-            }
-        }
-        if let Some(count) = rule.succeeded_count {
-            errors.nonnegative(count_path, count);
-            if count > max {
-                let detail = format!("must be less than or equal to {max} {max_source}");
+        let index_count = rule.succeeded_indexes.as_deref().map(|indexes| {
+            parse_indexes(indexes, completions).unwrap_or_else(|error| {
+                let detail = format!("error parsing succeededIndexes: {error}");
+                errors.invalid(indexes_path, indexes, detail);
+                0
+            })
+        });
+        let Some(count) = rule.succeeded_count else {
+            continue;
+        };
+        errors.nonnegative(count_path, count);
+        for (max, source) in [
+            (Some(completions), "specified completions"),
+            (
+                index_count,
+                "indexes in the specified succeededIndexes field",
+            ),
+        ] {
+            if let Some(max) = max.filter(|max| count > *max) {
+                let detail =
+                    format!("must be less than or equal to {max} (the number of {source})");
                 errors.invalid(count_path, count, detail);
             }
         }

@@ -1,5 +1,7 @@
 //! Validation of a Job's status: internal consistency and allowed transitions.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::batch::v1::{JobSpec, JobStatus};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
@@ -16,7 +18,11 @@ pub fn validate(new: &Value, old: &Value) -> Vec<FieldError> {
     };
     // An empty old status allows every transition.
     let old_status: JobStatus = decode_old(old, "/status").unwrap_or_default();
-    validate_counts(&mut errors, &status, &old_status);
+    // Scaling an elastic Indexed Job down forgets the indexes that are gone.
+    let is_elastic = old["spec"]["completionMode"] == "Indexed"
+        && old["spec"]["completions"] == old["spec"]["parallelism"];
+    validate_counts(&mut errors, &status, &old_status, is_elastic);
+    validate_uncounted(&mut errors, &status);
     validate_conditions(&mut errors, &status, &old_status);
     if is_finished(&status) {
         validate_finished(&mut errors, &status);
@@ -39,7 +45,27 @@ fn is_finished(status: &JobStatus) -> bool {
     is_true(status, "Complete") || is_true(status, "Failed")
 }
 
-fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
+fn validate_uncounted(errors: &mut Errors, status: &JobStatus) {
+    let Some(pods) = &status.uncounted_terminated_pods else {
+        return;
+    };
+    let mut seen = BTreeSet::new();
+    for (field, uids) in [("succeeded", &pods.succeeded), ("failed", &pods.failed)] {
+        for (path, uid) in STATUS
+            .child("uncountedTerminatedPods")
+            .child(field)
+            .items(uids.or_empty())
+        {
+            if uid.is_empty() {
+                errors.invalid(path, "", "must not be empty");
+            } else if !seen.insert(uid) {
+                errors.duplicate(path, uid.as_str());
+            }
+        }
+    }
+}
+
+fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus, is_elastic: bool) {
     for (field, value) in [
         ("active", status.active),
         ("succeeded", status.succeeded),
@@ -51,10 +77,14 @@ fn validate_counts(errors: &mut Errors, status: &JobStatus, old: &JobStatus) {
     }
     for (field, new, old) in [
         ("failed", status.failed, old.failed),
-        ("succeeded", status.succeeded, old.succeeded),
+        (
+            "succeeded",
+            status.succeeded,
+            old.succeeded.filter(|_| !is_elastic),
+        ),
     ] {
         let new = new.unwrap_or_default();
-        if new < old.unwrap_or_default() {
+        if old.is_some_and(|old| new < old) {
             let detail = format!("cannot decrease the {field} counter");
             errors.invalid(STATUS.child(field), new, detail);
         }

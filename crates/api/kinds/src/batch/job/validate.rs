@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::batch::v1::JobSpec;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
-use kontiki_apimachinery::json::semantic_eq;
+use kontiki_apimachinery::json::{int, list, semantic_eq};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::{label_selector, names};
 use serde_json::Value;
@@ -14,8 +14,8 @@ use super::{
     CONTROLLER_UID_LABEL, JOB_NAME_LABEL, LEGACY_CONTROLLER_UID_LABEL, LEGACY_JOB_NAME_LABEL,
     policies,
 };
-use crate::pod_spec::validate as pod_validation;
-use crate::pod_spec::workload::validate_template_matches;
+use crate::pod_spec::workload::{is_malformed, validate_template_matches};
+use crate::pod_spec::{placement, validate as pod_validation};
 use crate::validation::{SPEC, decode_new, validate_immutable, validate_immutable_in_spec};
 
 const MAX_INDEXED_PARALLELISM: i32 = 100_000;
@@ -28,11 +28,6 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let Some(spec) = decode_new::<JobSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;
     };
-    if let Some(old) = old {
-        validate_spec_with_selector(&mut errors, &spec);
-        validate_update(&mut errors, new, old, &spec);
-        return errors.0;
-    }
     let meta = Meta::new(new);
     validate_generated_selector(&mut errors, &spec, meta);
     validate_spec_with_selector(&mut errors, &spec);
@@ -44,6 +39,9 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             let detail = format!("will not able to create pod with invalid DNS label: {host}");
             errors.invalid(Path::root("metadata.name"), meta.name(), detail);
         }
+    }
+    if let Some(old) = old {
+        validate_update(&mut errors, new, old, &spec);
     }
     errors.0
 }
@@ -88,7 +86,7 @@ fn validate_generated_selector(errors: &mut Errors, spec: &JobSpec, meta: Meta<'
             Some(_) => {}
         }
     }
-    if !label_selector::matches(selector, Some(&expected)) {
+    if !label_selector::matches(selector, Some(&expected)) && !is_malformed(selector) {
         let detail = "`selector` not auto-generated";
         errors.invalid(SPEC.child("selector"), to_value(selector), detail);
     }
@@ -144,7 +142,7 @@ fn validate_common_fields(errors: &mut Errors, path: &Path<'_>, spec: &JobSpec) 
     errors.one_of_if_set(path.child("completionMode"), mode, supported);
     if is_indexed(spec) {
         validate_indexed(errors, path, spec);
-    } else {
+    } else if matches!(mode, None | Some("NonIndexed")) {
         for (field, limit) in [
             ("backoffLimitPerIndex", spec.backoff_limit_per_index),
             ("maxFailedIndexes", spec.max_failed_indexes),
@@ -163,14 +161,8 @@ fn validate_managed_by(errors: &mut Errors, field_path: Path<'_>, manager: Optio
     let Some(manager) = manager else { return };
     if manager.is_empty() {
         errors.required(field_path, "");
-    } else if let Some((domain, path)) = manager.split_once('/') {
-        errors.check(field_path, domain, names::dns1123_subdomain);
-        if path.is_empty() || path.contains('%') {
-            errors.invalid(field_path, path, "Invalid path");
-        }
     } else {
-        let detail = "must be a domain-prefixed path (such as \"acme.io/foo\")";
-        errors.invalid(field_path, manager, detail);
+        names::validate_domain_prefixed_path(errors, field_path, manager);
     }
     if manager.len() > 63 {
         errors.too_long(field_path, 63);
@@ -258,21 +250,31 @@ fn validate_update(errors: &mut Errors, new: &Value, old: &Value, spec: &JobSpec
     }
 }
 
-/// The template is immutable, except for the scheduling directives of a suspended Job that has not started.
+/// The template is immutable, except for the scheduling directives and the resources while the Job is suspended and has
+/// no pods.
 fn validate_template_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
     let template = |object: &Value| object["spec"]["template"].clone();
     let (new_template, mut old_template) = (template(new), template(old));
-    let suspended = old.pointer("/spec/suspend") == Some(&Value::Bool(true));
-    if suspended && old.pointer("/status/startTime").is_none_or(Value::is_null) {
+    let is_suspension =
+        |condition: &Value| condition["type"] == "Suspended" && condition["status"] == "True";
+    let is_idle = old["status"]["startTime"].is_null()
+        || list(old, "/status/conditions").iter().any(is_suspension);
+    if old["spec"]["suspend"] == true && is_idle && int(old, "/status/active") == 0 {
         for field in ["nodeSelector", "tolerations", "schedulingGates"] {
             old_template["spec"][field] = new_template["spec"][field].clone();
         }
         for field in ["annotations", "labels"] {
             old_template["metadata"][field] = new_template["metadata"][field].clone();
         }
-        let affinity = new_template["spec"]["affinity"]["nodeAffinity"].clone();
-        if !affinity.is_null() || !old_template["spec"]["affinity"].is_null() {
-            old_template["spec"]["affinity"]["nodeAffinity"] = affinity;
+        placement::copy_node_affinity(&mut old_template["spec"], &new_template["spec"]);
+        for field in ["containers", "initContainers"] {
+            let old = old_template["spec"][field]
+                .as_array_mut()
+                .into_iter()
+                .flatten();
+            for (old, new) in old.zip(list(&new_template["spec"][field], "")) {
+                old["resources"] = new["resources"].clone();
+            }
         }
     }
     validate_immutable(errors, SPEC.child("template"), &new_template, &old_template);
