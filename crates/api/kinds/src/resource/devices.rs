@@ -19,8 +19,27 @@ pub const DEVICE_VARIABLE: &str = "device";
 
 /// Compiles the CEL expression of a device selector.
 pub fn compile_selector(expression: &str) -> Result<Program, CompileError> {
+    compile_with(expression, Type::Dyn)
+}
+
+/// Checks a new device selector. Unlike a stored one, it may only name fields that a device has.
+pub(crate) fn check_selector(expression: &str) -> Result<(), CompileError> {
+    let by_domain = || Type::map(Type::String, Type::map(Type::String, Type::Dyn));
+    let fields = [
+        ("driver", Type::String),
+        ("attributes", by_domain()),
+        ("capacity", by_domain()),
+    ];
+    let device = Type::object(
+        "kubernetes.DRADevice",
+        fields.map(|(name, ty)| (name.to_owned(), ty)),
+    );
+    compile_with(expression, device).map(drop)
+}
+
+fn compile_with(expression: &str, device: Type) -> Result<Program, CompileError> {
     let environment = Environment::new()
-        .with_variable(DEVICE_VARIABLE, Type::Dyn)
+        .with_variable(DEVICE_VARIABLE, device)
         .with_bind();
     Program::compile_expecting(expression, &environment, &[Type::Bool])
 }

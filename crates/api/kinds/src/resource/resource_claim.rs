@@ -35,10 +35,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
                 claim::default(spec);
             }
         },
-        admit: |new, _, admission| {
-            let requests = list(new, "/spec/devices/requests");
-            admit_admin_access(requests, Meta::new(new).namespace(), admission)
-        },
+        admit,
         prepare_create: drop_disabled,
         prepare_update: |new, _| drop_disabled(new),
         prepare_status: |new, _| {
@@ -60,17 +57,39 @@ fn drop_disabled(object: &mut Value) {
     }
 }
 
+/// Admin access is checked when it is requested and when it is allocated. Other updates pass, so that a claim can still be
+/// released after its namespace has lost the label.
+fn admit(
+    new: &mut Value,
+    old: Option<&Value>,
+    admission: &AdmissionContext<'_>,
+) -> Result<(), Denied> {
+    let is_allocated = |claim: &Value| {
+        let results = list(claim, "/status/allocation/devices/results");
+        results.iter().any(|result| result["adminAccess"] == true)
+    };
+    let gains_access = match old {
+        None => requests_admin_access(&new["spec"]),
+        Some(old) => is_allocated(new) && !is_allocated(old),
+    };
+    if !gains_access {
+        return Ok(());
+    }
+    admit_admin_access(Meta::new(new).namespace(), admission)
+}
+
+pub(crate) fn requests_admin_access(spec: &Value) -> bool {
+    let requests = list(spec, "/devices/requests");
+    requests
+        .iter()
+        .any(|request| request["exactly"]["adminAccess"] == true)
+}
+
 /// Denies admin access to devices unless the namespace has the label that allows it.
 pub(crate) fn admit_admin_access(
-    requests: &[Value],
     namespace: &str,
     admission: &AdmissionContext<'_>,
 ) -> Result<(), Denied> {
-    let requests_admin_access =
-        |request: &Value| request.pointer("/exactly/adminAccess") == Some(&true.into());
-    if admission.subresource.is_some() || !requests.iter().any(requests_admin_access) {
-        return Ok(());
-    }
     let namespace = admission.objects.get(NAMESPACES, "", namespace);
     let is_allowed = namespace.is_some_and(|namespace| {
         Meta::new(&namespace)
@@ -234,11 +253,15 @@ mod tests {
     #[test]
     fn admin_access_needs_a_labelled_namespace() {
         let namespace = |labels: Value| json!({"metadata": {"name": "ops", "labels": labels}});
-        let requests = [json!({"name": "all", "exactly": {"adminAccess": true}})];
+        let request = json!({"name": "all", "exactly": {"adminAccess": true}});
+        let mut claim =
+            json!({"metadata": {"namespace": "ops"}, "spec": {"devices": {"requests": [request]}}});
         for (labels, is_allowed) in [(json!({}), false), (json!({ADMIN_LABEL: "true"}), true)] {
             let objects = FakeObjects::new(vec![("namespaces", vec![namespace(labels)])]);
-            let admitted = admit_admin_access(&requests, "ops", &objects.admission());
+            let admitted = admit(&mut claim, None, &objects.admission());
             assert_eq!(admitted.is_ok(), is_allowed);
+            let old = claim.clone();
+            assert!(admit(&mut claim, Some(&old), &objects.admission()).is_ok());
         }
     }
 }

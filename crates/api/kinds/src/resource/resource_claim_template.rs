@@ -3,24 +3,25 @@
 use k8s_openapi::api::resource::v1::{ResourceClaimTemplate, ResourceClaimTemplateSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
-use kontiki_apimachinery::json::{Fields, child_mut, list, object_mut};
+use kontiki_apimachinery::json::{Fields, child_mut, object_mut};
 use kontiki_apimachinery::meta::Meta;
-use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
-use super::resource_claim::admit_admin_access;
+use super::resource_claim::{admit_admin_access, requests_admin_access};
 use crate::resource::common::claim;
-use crate::validation::{SPEC, decode_new, validate_immutable};
+use crate::validation::{SPEC, decode_new, validate_immutable, validate_template_metadata};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "resourceclaimtemplate",
     returns_deleted: true,
     hooks: Hooks {
         default: |template| with_claim(template, claim::default),
-        admit: |new, _, admission| {
-            let requests = list(new, "/spec/spec/devices/requests");
-            admit_admin_access(requests, Meta::new(new).namespace(), admission)
+        admit: |new, old, admission| {
+            if old.is_some() || !requests_admin_access(&new["spec"]["spec"]) {
+                return Ok(());
+            }
+            admit_admin_access(Meta::new(new).namespace(), admission)
         },
         prepare_create: |template| with_claim(template, claim::drop_disabled),
         prepare_update: |new, _| with_claim(new, claim::drop_disabled),
@@ -47,17 +48,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         return errors.0;
     };
     let metadata = spec.metadata.unwrap_or_default();
-    let metadata_path = SPEC.child("metadata");
-    names::validate_annotation_map(
-        &mut errors,
-        &metadata_path.child("annotations"),
-        metadata.annotations.as_ref(),
-    );
-    names::validate_label_map(
-        &mut errors,
-        &metadata_path.child("labels"),
-        metadata.labels.as_ref(),
-    );
+    validate_template_metadata(&mut errors, &SPEC.child("metadata"), &metadata);
     let devices = spec.spec.devices.unwrap_or_default();
     let claim_path = SPEC.child("spec");
     claim::validate(&mut errors, &claim_path.child("devices"), &devices);

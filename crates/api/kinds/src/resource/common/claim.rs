@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::config;
 use super::names::{check_len, validate_fully_qualified_name};
-use crate::resource::devices::compile_selector;
+use crate::resource::devices::check_selector;
 
 const MAX_REQUESTS: usize = 32;
 const MAX_SUBREQUESTS: usize = 8;
@@ -247,7 +247,7 @@ pub fn validate_selectors(errors: &mut Errors, path: &Path<'_>, selectors: &[Dev
                 errors.too_long(path.child("cel.expression"), MAX_EXPRESSION_BYTES);
             }
             Some(cel) => {
-                if let Err(error) = compile_selector(&cel.expression) {
+                if let Err(error) = check_selector(&cel.expression) {
                     let path = path.child("cel.expression");
                     errors.invalid(path, cel.expression.as_str(), error.detail());
                 }
