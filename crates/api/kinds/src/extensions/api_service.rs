@@ -59,7 +59,7 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     let (group, version) = (spec.group.or_empty(), spec.version.or_empty());
     let (name, required) = (Meta::new(new).name(), format!("{version}.{group}"));
-    if name != required {
+    if !name.is_empty() && name != required {
         let detail = format!("must be `spec.version+\".\"+spec.group`: {required:?}");
         errors.invalid(Path::root("metadata").child("name"), name, detail);
     }
