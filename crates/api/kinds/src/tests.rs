@@ -5,3 +5,4 @@ mod deletion;
 mod managed_fields;
 mod tables;
 mod typed_decoding;
+mod upstream_answers;

@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path, to_value};
 use kontiki_apimachinery::json::{decode, int, list};
-use kontiki_apimachinery::{conditions, label_selector};
+use kontiki_apimachinery::{conditions, label_selector, names};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::{Value, json};
 
@@ -34,6 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         ),
         Column::AGE,
     ],
+    name_rule: names::path_segment,
     has_generation: true,
     unconditional_update: false,
     hooks: Hooks {

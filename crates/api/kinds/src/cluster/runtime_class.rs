@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::core::v1::ResourceRequirements;
 use k8s_openapi::api::node::v1::RuntimeClass;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
+use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
 use kontiki_apimachinery::json::text;
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::validate_label_map;
@@ -65,11 +65,17 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             &scheduling_path.child("nodeSelector"),
             scheduling.node_selector.as_ref(),
         );
-        placement::validate_tolerations(
-            &mut errors,
-            &scheduling_path.child("tolerations"),
+        let (path, tolerations) = (
+            scheduling_path.child("tolerations"),
             scheduling.tolerations.or_empty(),
         );
+        placement::validate_tolerations(&mut errors, &path, tolerations);
+        let mut seen = BTreeSet::new();
+        for (path, item) in path.items(tolerations) {
+            if !seen.insert([&item.key, &item.operator, &item.value, &item.effect]) {
+                errors.duplicate(path, to_value(item));
+            }
+        }
     }
     if let Some(old) = old {
         errors.immutable(path, &text(new, "/handler"), &text(old, "/handler"));

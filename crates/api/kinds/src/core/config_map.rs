@@ -33,15 +33,15 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         immutable_errors(new, old, &["data", "binaryData"])
     });
     let mut size_bytes = 0;
-    for (field, other) in [("data", "binaryData"), ("binaryData", "data")] {
+    for field in ["data", "binaryData"] {
         for (key, value) in entries(new, field) {
             if errors.len() >= MAX_ERRORS {
                 break;
             }
             let path = format!("{field}[{key}]");
             errors.extend(FieldError::check(&path, key, names::config_map_key));
-            if new.get(other).is_some_and(|other| other.get(key).is_some()) {
-                let detail = format!("duplicate of key present in {other}");
+            if field == "data" && new["binaryData"].get(key).is_some() {
+                let detail = "duplicate of key present in binaryData";
                 errors.push(FieldError::invalid(path, key, detail));
             }
             size_bytes += match field {
@@ -82,7 +82,7 @@ mod tests {
     fn keys_must_be_valid_and_unique_across_data_and_binary_data() {
         let map = json!({"data": {"a b": "x", "k": ""}, "binaryData": {"k": "AA=="}});
         let errors = texts(&validate(&map, None));
-        assert_eq!(errors.len(), 3, "{errors:?}");
+        assert_eq!(errors.len(), 2, "{errors:?}");
         assert!(errors[0].starts_with("data[a b]: Invalid value: \"a b\": a valid config key"));
         assert_eq!(
             errors[1],

@@ -106,13 +106,12 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
 /// Additional validation of new-style events, which have an `eventTime`.
 fn validate_new_style(event: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    // Upstream reports errors under the field's name in `events.k8s.io`.
     let reporter = text(event, "/reportingComponent");
     if reporter.is_empty() {
-        errors.push(FieldError::required("reportingController", ""));
+        errors.push(FieldError::required("reportingComponent", ""));
     }
     errors.extend(FieldError::check(
-        "reportingController",
+        "reportingComponent",
         reporter,
         names::qualified_name,
     ));

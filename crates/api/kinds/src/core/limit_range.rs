@@ -9,14 +9,15 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity as RawQuantity;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
 use kontiki_apimachinery::json::{ensure_object, items_mut, object_mut};
-use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::pod::resources;
 use kontiki_apimachinery::pod::resources::parse;
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
+use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
+use crate::rbac::role;
 use crate::validation::{SPEC, decode_new};
 
 type ResourceList = BTreeMap<String, RawQuantity>;
@@ -24,15 +25,13 @@ type ResourceList = BTreeMap<String, RawQuantity>;
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "limitrange",
     short_names: &["limits"],
-    columns: &[
-        Column::NAME,
-        Column::text("Created At", "When the object was created."),
-    ],
+    columns: role::COLUMNS,
     create_on_update: true,
     hooks: Hooks {
         default,
+        prepare_create,
         validate,
-        row,
+        row: role::row,
         ..Hooks::NONE
     },
     ..BuiltIn::new::<LimitRange>()
@@ -61,6 +60,15 @@ fn default(object: &mut Value) {
                 item.remove(field);
             }
         }
+    }
+}
+
+/// Names a range that has no name, as upstream does for this kind alone.
+fn prepare_create(object: &mut Value) {
+    let meta = Meta::new(object);
+    if meta.name().is_empty() {
+        let uid = meta.uid().to_owned();
+        metadata_mut(object).insert("name".to_owned(), uid.into());
     }
 }
 
@@ -225,11 +233,6 @@ fn validate_ratio(errors: &mut Errors, path: &Path<'_>, name: &str, bounds: &Bou
 
 fn to_f64(amount: Quantity) -> f64 {
     amount.milli_value() as f64 / 1000.0
-}
-
-fn row(object: &Value, _: u64) -> Vec<Value> {
-    let created = Meta::new(object).creation_timestamp();
-    vec![created.into()]
 }
 
 #[cfg(test)]

@@ -140,7 +140,8 @@ fn json_errors(base64: Option<&str>, key: &str) -> Vec<FieldError> {
         .decode(base64)
         .map_err(|error| error.to_string())
         .and_then(|bytes| {
-            serde_json::from_slice::<Map<String, Value>>(&bytes).map_err(|error| error.to_string())
+            serde_json::from_slice::<Option<Map<String, Value>>>(&bytes)
+                .map_err(|error| error.to_string())
         });
     match parsed {
         Ok(_) => Vec::new(),

@@ -2,29 +2,18 @@
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kontiki_apimachinery::meta::Meta;
-use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
-use kontiki_scheme::table;
+use kontiki_scheme::kind::{BuiltIn, Hooks, Kind, Subresource};
 use serde_json::{Value, json};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "serviceaccount",
     short_names: &["sa"],
     subresources: &[Subresource::Token],
-    columns: &[
-        Column::NAME,
-        Column::text(
-            "Secrets",
-            "Secrets is a list of the secrets in the same namespace that pods running using this \
-             ServiceAccount are allowed to use.",
-        ),
-        Column::AGE,
-    ],
     returns_deleted: true,
     hooks: Hooks {
         prepare_create: keep_secret_names,
         prepare_update: |new, _| keep_secret_names(new),
         warnings,
-        row,
         ..Hooks::NONE
     },
     ..BuiltIn::new::<ServiceAccount>()
@@ -52,10 +41,6 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
         "metadata.annotations[{ENFORCE}]: deprecated in v1.32+; prefer separate namespaces to isolate access to mounted \
          secrets"
     )]
-}
-
-fn row(object: &Value, _: u64) -> Vec<Value> {
-    vec![table::count(object, "/secrets").into()]
 }
 
 #[cfg(test)]

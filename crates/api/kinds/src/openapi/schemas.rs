@@ -327,6 +327,14 @@ fn add_extensions(definition: &str, field: &str, property: &mut Value) {
         };
         property["x-kubernetes-list-type"] = list_type.into();
     }
+    // Clients that merge ports by their keys need the value of an omitted protocol.
+    if field == "protocol"
+        && [".ContainerPort", ".ServicePort"]
+            .iter()
+            .any(|port| definition.ends_with(port))
+    {
+        property["default"] = "TCP".into();
+    }
     if rule.atomic {
         property["x-kubernetes-map-type"] = "atomic".into();
     }

@@ -38,13 +38,15 @@ fn validate(new: &Value, _: Option<&Value>) -> Vec<FieldError> {
     }
     for (idx, selector) in selectors.into_iter().flatten().enumerate() {
         let path = format!("{path}[{idx}]");
-        match serde_json::from_value::<Selector>(selector.clone()) {
-            Ok(typed) => errors.extend(selector::validate(&typed, &path)),
-            Err(_) => errors.push(FieldError::invalid(
+        let typed = serde_json::from_value::<Selector>(selector.clone());
+        let found = typed.map(|typed| selector::validate(&typed, &path));
+        if !found.as_ref().is_ok_and(Vec::is_empty) {
+            errors.extend(found.unwrap_or_default());
+            errors.push(FieldError::invalid(
                 path,
                 selector,
                 "invalid label selector.",
-            )),
+            ));
         }
     }
     errors
@@ -70,6 +72,8 @@ mod tests {
              vec![
                  "aggregationRule.clusterRoleSelectors[0].matchExpressions[0].values: Required value: must be \
                   specified when `operator` is 'In' or 'NotIn'",
+                 "aggregationRule.clusterRoleSelectors[0]: Invalid value: \
+                  {\"matchExpressions\":[{\"key\":\"a\",\"operator\":\"In\"}]}: invalid label selector.",
              ]),
         ] {
             let errors: Vec<String> = validate(&json!({"aggregationRule": rule}), None)

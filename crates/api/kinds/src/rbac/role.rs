@@ -20,7 +20,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<Role>()
 });
 
-/// Upstream shows the creation time of roles rather than their age.
+/// Upstream shows the creation time of roles, and of a few other kinds, rather than their age.
 pub(crate) const COLUMNS: &[Column] = &[
     Column::NAME,
     Column::typed(

@@ -42,12 +42,7 @@ pub(crate) fn default(binding: &mut Value) {
             object_mut(reference).insert("apiGroup".to_owned(), RoleBinding::GROUP.into());
         }
     };
-    if let Some(reference) = binding
-        .get_mut("roleRef")
-        .filter(|reference| reference.is_object())
-    {
-        set_group(reference);
-    }
+    set_group(object_mut(binding).entry("roleRef").or_insert(Value::Null));
     let subjects = binding.get_mut("subjects").and_then(Value::as_array_mut);
     for subject in subjects.into_iter().flatten() {
         if matches!(text(subject, "kind"), "User" | "Group") {
