@@ -3,6 +3,7 @@
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::status::Status;
+use kontiki_kinds::auth::subject_access_review::{evaluation_error, validate_selectors};
 use kontiki_policy::rbac::RequestAttributes;
 use serde_json::{Value, json};
 
@@ -66,7 +67,7 @@ impl ApiServer {
     }
 
     fn review_status(&self, user: &User, spec: &Value) -> Value {
-        match self.decide(&attributes(user, spec)) {
+        let mut status = match self.decide(&attributes(user, spec)) {
             Decision::Allow(message) => {
                 let mut status = json!({"allowed": true});
                 let reason = message.to_string();
@@ -77,7 +78,11 @@ impl ApiServer {
             }
             Decision::NoOpinion(reason) if reason.is_empty() => json!({"allowed": false}),
             Decision::NoOpinion(reason) => json!({"allowed": false, "reason": reason}),
+        };
+        if let Some(error) = evaluation_error(spec) {
+            status["evaluationError"] = error.into();
         }
+        status
     }
 }
 
@@ -146,7 +151,7 @@ fn validate_attributes(spec: &Value) -> Vec<FieldError> {
                 "exactly one of nonResourceAttributes or resourceAttributes must be specified";
             FieldError::invalid("spec.resourceAttributes", Value::Null, detail)
         }
-        _ => return Vec::new(),
+        _ => return validate_selectors(spec),
     };
     vec![error]
 }
