@@ -153,8 +153,10 @@ fn ports_of(subset: &EndpointSubset) -> Vec<Port> {
 }
 
 fn endpoint(address: &EndpointAddress, is_ready: bool) -> Endpoint {
+    // Endpoints accept every spelling of an IPv6 address, EndpointSlices only the canonical one.
+    let ip = address.ip.parse::<std::net::IpAddr>();
     Endpoint {
-        addresses: vec![address.ip.clone()],
+        addresses: vec![ip.map_or_else(|_| address.ip.clone(), |ip| ip.to_string())],
         conditions: Some(EndpointConditions {
             ready: Some(is_ready),
             ..EndpointConditions::default()
