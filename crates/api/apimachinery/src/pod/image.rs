@@ -2,6 +2,7 @@
 
 /// Docker Hub, the registry of references that do not name one.
 const DEFAULT_REGISTRY: &str = "docker.io";
+const MAX_PATH_BYTES: usize = 255;
 const MAX_TAG_BYTES: usize = 128;
 /// Supported digest algorithms, with their number of hex digits.
 const DIGESTS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
@@ -33,6 +34,7 @@ impl<'a> Reference<'a> {
             None => (rest, None),
         };
         let is_valid = registry.is_none_or(is_address)
+            && path.len() <= MAX_PATH_BYTES
             && path.split('/').all(is_component)
             && tag.is_none_or(is_tag)
             && digest.is_none_or(is_digest)
@@ -176,6 +178,7 @@ mod tests {
             "nginx:Latest",
             "host:5000/a/nginx:1",
             "x:5000",
+            &"a".repeat(MAX_PATH_BYTES + 1),
             &digested,
             // An invalid reference must not be pulled over and over.
             "nginx:latest@sha256:0123",
