@@ -12,10 +12,12 @@ use serde_json::{Map, Value};
 mod check;
 pub mod compile;
 mod rules;
+mod written;
 
 pub use check::{Checked, Error, check, check_applied};
 pub use compile::compile;
 pub use rules::{ListRule, is_atomic, rule};
+pub use written::{Completion, complete};
 
 #[derive(Debug, Clone)]
 pub enum Schema {
@@ -77,16 +79,18 @@ pub struct Object {
     pub additional: Option<Schema>,
     /// Time fields that Go writes even if they are unset. Typed clients reject an object that lacks one.
     pub times: Vec<(Box<str>, Schema)>,
+    /// The fields at or below which [`complete`] has something to do.
+    pub completions: Vec<Completion>,
 }
 
 #[derive(Debug, Clone)]
 pub struct Field {
     pub schema: Schema,
-    /// Whether Go writes it even when empty.
+    /// Whether OpenAPI lists it as required.
     pub required: bool,
     /// Whether a zero value (false, 0, an empty string, list or map) differs from an absent field.
     pub keeps_zero: bool,
-    /// Whether Go stores this struct by value, so that new objects always contain it.
+    /// Whether the zero value of its struct contains it: Go stores it by value, or it has no `omitempty`.
     pub by_value: bool,
     /// Strategic merge: `retainKeys` among the field's patch strategies.
     pub retain_keys: bool,
@@ -170,21 +174,11 @@ impl Schema {
             })
     }
 
-    /// The zero value of a struct as Go writes it, with the numbers and booleans that it never omits.
+    /// The zero value of a struct, as Go writes it.
     pub fn zero_value(&self) -> Value {
-        let Self::Object(object) = self.resolved() else {
-            return Value::Object(Map::new());
-        };
-        let required = object.fields.iter().filter(|(_, field)| field.required);
-        let zeros = required.filter_map(|(name, field)| {
-            let zero: Value = match field.schema {
-                Self::Bool => false.into(),
-                Self::Int32 | Self::Int64 => 0.into(),
-                _ => return None,
-            };
-            Some((name.to_string(), zero))
-        });
-        zeros.collect()
+        let mut zero = Value::Object(Map::new());
+        complete(self, &mut zero);
+        zero
     }
 
     pub fn list(&self) -> Option<&List> {

@@ -135,7 +135,9 @@ impl ApiServer {
 
     /// The value that a change starts from: the stored one, or for a custom resource the one in the version of `kind`.
     pub(crate) async fn working_copy(&self, kind: &Kind, object: &Object) -> Result<Value, Status> {
-        let value = object.value();
+        let mut value = object.value();
+        // An older version may have stored the object without its zero values.
+        kind.stored().complete(&mut value);
         if kind.definition().is_none() || kind.can_serve_as_stored(object.revision) {
             return Ok(value);
         }

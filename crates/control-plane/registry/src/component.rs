@@ -126,10 +126,13 @@ impl Component {
         mut new: Value,
         subresource: Option<Subresource>,
     ) -> Result<Vec<Op>, Status> {
-        let old = stored.value();
+        let mut old = stored.value();
         if kind.definition().is_none() && differs(&new, &old, &["metadata", "status"]) {
             kind.default(&mut new);
         }
+        // The stored object too, which an older version may have written.
+        kind.complete(&mut old);
+        kind.complete(&mut new);
         if new == old {
             return Ok(Vec::new());
         }
@@ -238,6 +241,7 @@ impl Component {
         output["apiVersion"] = kind.api_version().into();
         output["kind"] = kind.kind().into();
         kind.default(&mut output);
+        kind.complete(&mut output);
         let now = self.registry.timestamp();
         let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
         match ownership {

@@ -107,13 +107,15 @@ impl Registry {
     fn accept(
         &self,
         kind: &Kind,
-        object: Value,
+        mut object: Value,
         claims: Vec<Op>,
         errors: &[FieldError],
     ) -> Result<Validated, Status> {
         if self.validates && !errors.is_empty() {
             return Err(kind.invalid(&object, errors));
         }
+        // Admission, allocation and the kind's hooks may have added structs since the object was defaulted.
+        kind.stored().complete(&mut object);
         Ok(Validated {
             object,
             kind: kind.clone(),

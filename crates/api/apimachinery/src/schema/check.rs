@@ -78,10 +78,8 @@ impl<'a> Walk<'a> {
             | (Schema::String, Value::String(_))
             | (Schema::Bool, Value::Bool(_))
             | (Schema::Double, Value::Number(_)) => Ok(()),
-            (Schema::RecursiveOrAny(_), value) if !value.is_object() => Ok(()),
-            (Schema::Recursive(_) | Schema::RecursiveOrAny(_), value) => {
-                self.value(schema.resolved(), value)
-            }
+            (Schema::RecursiveOrAny(_), value) => self.schema_or_other(schema.resolved(), value),
+            (Schema::Recursive(_), value) => self.value(schema.resolved(), value),
             (Schema::Object(object), Value::Object(fields)) => self.object(object, fields),
             (Schema::Map(item), Value::Object(entries)) => self.map(item, entries),
             (Schema::List(list), Value::Array(items)) => self.list(&list.item, items),
@@ -122,6 +120,24 @@ impl<'a> Walk<'a> {
             (Schema::Bytes, Value::String(text)) => bytes(text),
             (schema, value) => Err(self.mismatch(schema, json_type(value))),
         }
+    }
+
+    /// Checks the `items`, `additionalItems` or `additionalProperties` of a CustomResourceDefinition. Go reads them with decoders
+    /// of their own, which drop unknown fields silently: published definitions have such fields, and kubectl is strict.
+    fn schema_or_other(&mut self, schema: &'a Schema, value: &mut Value) -> Result<(), Error> {
+        let is_items = matches!(self.path.last(), Some(Step::Field("items")));
+        let n_unknown = self.checked.unknown.len();
+        match value {
+            Value::Object(_) => self.value(schema, value)?,
+            Value::Array(items) if is_items => self.list(schema, items)?,
+            _ if is_items => *value = Value::Null,
+            Value::Bool(_) => {}
+            _ => return Err(Error("boolean or JSON schema expected".to_owned())),
+        }
+        if !self.keeps_zeros {
+            self.checked.unknown.truncate(n_unknown);
+        }
+        Ok(())
     }
 
     fn object(&mut self, object: &'a Object, fields: &mut Map<String, Value>) -> Result<(), Error> {
@@ -539,5 +555,28 @@ mod tests {
         assert!(result.is_ok());
         let request = &claim["spec"]["devices"]["requests"][0]["exactly"];
         assert_eq!(request["capacity"], capacity);
+    }
+
+    #[test]
+    fn nested_schemas_of_a_definition_are_read_like_go() {
+        let read = |schema: Value| {
+            let definition =
+                json!({"spec": {"versions": [{"schema": {"openAPIV3Schema": schema}}]}});
+            let (result, mut value) =
+                checked("customresourcedefinitions.apiextensions.k8s.io", definition);
+            let schema = value["spec"]["versions"][0]["schema"]["openAPIV3Schema"].take();
+            result.map(|checked| (checked.unknown.len(), schema))
+        };
+        assert_eq!(
+            read(json!({"items": {"readOnly": true}})),
+            Ok((0, json!({"items": {}})))
+        );
+        assert_eq!(
+            read(json!({"not": {"readOnly": true}})),
+            Ok((1, json!({"not": {}})))
+        );
+        assert_eq!(read(json!({"items": 1})), Ok((0, json!({}))));
+        let error = read(json!({"additionalProperties": 1})).unwrap_err();
+        assert_eq!(error.0, "boolean or JSON schema expected");
     }
 }

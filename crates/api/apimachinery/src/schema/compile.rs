@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use schemars::generate::{SchemaGenerator, SchemaSettings};
 use serde_json::{Map, Value};
 
-use super::rules::{ListRule, Rule, is_atomic, is_by_value, key_default, rule};
-use super::{Field, Key, List, ListKind, Object, Recursive, Schema};
+use super::rules::{ListRule, Rule, is_atomic, key_default, rule};
+use super::{Completion, Field, Key, List, ListKind, Object, Recursive, Schema, written};
 use crate::protobuf;
 
 /// Generates the root of a schema, and adds the definitions that it refers to.
@@ -133,22 +133,27 @@ impl Compiler<'_> {
         let is_required =
             |field: &str| required.is_some_and(|list| list.iter().any(|name| name == field));
         let omitted = protobuf::omitted_when_zero(definition);
+        let written = written::fields_of(definition);
+        let mut completions = Vec::new();
         let fields = properties.iter().map(|(field, schema)| {
             let rule = rule(definition, field);
             let schema = self.schema(schema, rule);
             let is_omitted = omitted.contains(&field.as_str()) && may_be_omitted(&schema);
+            let always_written = written.iter().find(|(name, _)| *name == field.as_str());
+            let is_pointer = always_written.map(|(_, is_pointer)| *is_pointer);
             let compiled = Field {
                 schema,
                 required: is_required(field),
                 keeps_zero: is_required(field) || !is_omitted,
-                by_value: is_by_value(definition, field),
+                by_value: always_written.is_some(),
                 retain_keys: rule.retain_keys,
                 atomic: rule.atomic,
             };
+            completions.extend(Completion::new(field, &compiled, is_pointer, is_omitted));
             (field.as_str().into(), compiled)
         });
         let fields = fields.collect();
-        let object = self.object(definition, name, fields);
+        let object = self.object(definition, name, fields, completions);
         self.in_progress.remove(definition);
         // This cannot fail, because each definition is compiled once.
         let _ = recursive.0.set(object.clone());
@@ -159,7 +164,7 @@ impl Compiler<'_> {
     fn schema_or_empty(&mut self, schema: &Value, definition: &str, name: &str) -> Schema {
         let is_object = schema.get("type").and_then(Value::as_str) == Some("object");
         if is_object && schema.get("additionalProperties").is_none() {
-            return self.object(definition, name, BTreeMap::new());
+            return self.object(definition, name, BTreeMap::new(), Vec::new());
         }
         self.item(schema)
     }
@@ -169,6 +174,7 @@ impl Compiler<'_> {
         definition: &str,
         name: &str,
         fields: BTreeMap<Box<str>, Field>,
+        completions: Vec<Completion>,
     ) -> Schema {
         let is_time = |field: &Field| matches!(field.schema, Schema::Time | Schema::MicroTime);
         let times = fields
@@ -183,6 +189,7 @@ impl Compiler<'_> {
             atomic: is_atomic(definition),
             additional: None,
             times,
+            completions,
         });
         self.objects
             .insert(definition.to_owned(), Arc::clone(&object));

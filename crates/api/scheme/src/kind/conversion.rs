@@ -65,6 +65,7 @@ impl Kind {
         };
         (conversion.from_stored)(object);
         self.write_type(object);
+        self.complete(object);
     }
 
     /// Converts a built-in object from this version to the storage version, and applies that version's defaults.
@@ -75,6 +76,7 @@ impl Kind {
         (conversion.to_stored)(object);
         conversion.stored.write_type(object);
         conversion.stored.default(object);
+        conversion.stored.complete(object);
     }
 
     /// Another version of this kind, served or not.

@@ -24,12 +24,13 @@ impl Kind {
         }
     }
 
-    /// Like [`Self::default`], but fails if the defaults or the result are too large. The object stays usable then: it has all
+    /// Like [`Self::default`] and then [`Self::complete`], but fails if the defaults or the result are too large. The object stays usable then: it has all
     /// defaults of a built-in kind, which `item_cost` bounds, and all or none of a custom kind.
     pub fn try_default(&self, object: &mut Value) -> Result<(), TooLarge> {
         self.check_defaults(object)?;
         let before = Size::measure(object);
         self.default(object);
+        self.complete(object);
         let after = Size::measure(object);
         after.check("the object with its defaults")?;
         Budget::for_defaults().charge(Size::flat(after.bytes.saturating_sub(before.bytes)))

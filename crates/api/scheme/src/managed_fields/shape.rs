@@ -52,7 +52,7 @@ impl<'a> Shape<'a> {
                 Some(field) => Self {
                     schema: Some(field.schema.resolved()),
                     is_atomic: field.atomic,
-                    is_in_zero_value: field.by_value || field.required,
+                    is_in_zero_value: field.by_value,
                 },
                 None => object.additional.as_ref().map_or(Self::UNKNOWN, Self::new),
             },

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
+use kontiki_apimachinery::schema;
 use kontiki_base::status::Status;
 use kontiki_kinds::core::pod;
 use kontiki_scheme::kind::Subresource;
@@ -72,6 +73,9 @@ impl Component {
             ("status".to_owned(), status),
         ]));
         pod::KIND.prepare_status(&mut new, &old);
+        if let Some(schema) = pod::KIND.schema().field("status") {
+            schema::complete(schema, &mut new["status"]);
+        }
         if new["status"] == old["status"] {
             return Ok(Vec::new());
         }
