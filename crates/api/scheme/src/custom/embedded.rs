@@ -27,6 +27,7 @@ pub(crate) fn check_metadata(kind: &str, object: &mut Value) -> Result<Vec<Strin
         atomic: false,
         additional: None,
         times: Vec::new(),
+        completions: Vec::new(),
     }));
     let Some(metadata) = object.get_mut("metadata") else {
         return Ok(Vec::new());

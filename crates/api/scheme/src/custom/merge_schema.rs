@@ -73,6 +73,7 @@ fn object(
         atomic: schema.is_atomic_map,
         additional: rest,
         times: Vec::new(),
+        completions: Vec::new(),
     }))
 }
 

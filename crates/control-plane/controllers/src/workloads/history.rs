@@ -88,6 +88,7 @@ pub fn defaulted(template: &Value, resource: &ResourceId) -> Value {
     if let Some(kind) = kontiki_kinds::by_resource(resource) {
         kind.canonicalize(&mut object);
         kind.default(&mut object);
+        kind.complete(&mut object);
     }
     object["spec"]["template"].take()
 }

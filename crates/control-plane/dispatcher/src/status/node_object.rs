@@ -130,6 +130,7 @@ async fn update_node(
     }
     let now = agent.registry.timestamp();
     new["status"] = merged_status(&before["status"], status, &now);
+    node::KIND.complete(&mut new);
     if equal_except_heartbeat(&new, &before) {
         return Ok(Vec::new());
     }
