@@ -171,7 +171,6 @@ pub fn prepare_create(object: &mut Value, counts_generation: bool) {
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
         "selfLink",
-        "generation",
     ] {
         metadata.remove(field);
     }

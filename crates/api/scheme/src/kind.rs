@@ -13,11 +13,12 @@ use kontiki_base::status::Status;
 use serde_json::{Value, json};
 
 use crate::admission::{AdmissionContext, Denied};
-use crate::custom::{CRD_RESOURCE, CustomKind};
+use crate::custom::CustomKind;
 
 mod built_in;
 mod cache;
 mod conversion;
+mod metadata;
 mod properties;
 mod size_limits;
 
@@ -248,6 +249,13 @@ impl Kind {
         }
     }
 
+    /// Adds the fields that Go writes even if they are unset. Objects are stored and compared in this form.
+    pub fn complete(&self, object: &mut Value) {
+        if let Self::BuiltIn(_) = self {
+            schema::complete(self.schema(), object);
+        }
+    }
+
     /// Checks types, prunes unknown fields and returns their paths. Fails with the decoder's message if a type is wrong.
     pub fn prune(&self, object: &mut Value) -> Result<Vec<String>, String> {
         match self {
@@ -371,7 +379,7 @@ impl Kind {
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = match old {
             None => self.validate_new_metadata(new),
-            Some(old) => meta::validate_update(new, old),
+            Some(old) => self.validate_changed_metadata(new, old),
         };
         match self {
             Self::BuiltIn(kind) => {
@@ -384,6 +392,7 @@ impl Kind {
                 let differs_only_in_form = |old: &Value| {
                     let mut canonical = old.clone();
                     self.stored().canonicalize(&mut canonical);
+                    self.stored().complete(&mut canonical);
                     canonical != *old && validate(new, Some(&canonical)).is_empty()
                 };
                 if !kind_errors.is_empty() && !old.is_some_and(differs_only_in_form) {
@@ -391,15 +400,6 @@ impl Kind {
                 }
             }
             Self::Custom(kind) => errors.extend(kind.validate(new, old)),
-        }
-        errors
-    }
-
-    fn validate_new_metadata(&self, new: &Value) -> Vec<FieldError> {
-        let mut errors = meta::validate(new, self.namespaced(), self.name_rule());
-        // The cleanup finalizer of CRDs has no path.
-        if matches!(self, Self::BuiltIn(_)) && self.resource() != CRD_RESOURCE {
-            errors.extend(meta::validate_finalizer_domains(new));
         }
         errors
     }

@@ -95,6 +95,11 @@ pub fn validate_update(new: &Value, old: &Value) -> Vec<FieldError> {
         }
     }
     errors.extend(validate_common(meta));
+    if meta.get("finalizers") != old.get("finalizers") {
+        let existing = validate_finalizers(old);
+        let all = validate_finalizers(meta).into_iter();
+        errors.extend(all.filter(|error| !existing.contains(error)));
+    }
     errors
 }
 
@@ -232,15 +237,18 @@ fn validate_finalizers(meta: Meta<'_>) -> Vec<FieldError> {
     errors
 }
 
-/// Checks that each finalizer of a new built-in object is a standard one or has a domain and a path. Custom resources accept
+/// Checks that each finalizer that a built-in object gains is a standard one or has a domain and a path. Custom resources accept
 /// any qualified name, such as `resources-finalizer.argocd.argoproj.io`.
-pub fn validate_finalizer_domains(object: &Value) -> Vec<FieldError> {
+pub fn validate_finalizer_domains(object: &Value, old: Option<&Value>) -> Vec<FieldError> {
+    let existing: BTreeSet<&str> = (old.into_iter())
+        .flat_map(|old| Meta::new(old).finalizers())
+        .collect();
     let detail = "name is neither a standard finalizer name nor is it fully qualified";
     Meta::new(object)
         .finalizers()
         .into_iter()
         .enumerate()
-        .filter(|(_, name)| lacks_domain(name))
+        .filter(|(_, name)| lacks_domain(name) && !existing.contains(name))
         .take(MAX_ERRORS)
         .map(|(idx, name)| FieldError::invalid(format!("metadata.finalizers[{idx}]"), name, detail))
         .collect()

@@ -124,8 +124,8 @@ impl FieldManager<'_> {
             own.fields.remove_all(system_metadata());
             if own.fields.is_empty() {
                 managers.remove(&key);
-            } else if let (true, Some(last)) = (*live == new, last) {
-                own.time = last.time;
+            } else if *live == new {
+                own.time = last.and_then(|last| last.time);
             }
         }
         Ok(Ok((new, managers)))

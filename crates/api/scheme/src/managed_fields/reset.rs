@@ -24,7 +24,18 @@ static NEW: LazyLock<FieldSet> = LazyLock::new(|| {
         &["metadata", "resourceVersion"],
     ])
 });
-static NEW_WITH_STATUS: LazyLock<FieldSet> = LazyLock::new(|| NEW.union(&STATUS));
+/// A create ignores these fields too.
+static UNOWNED: LazyLock<FieldSet> = LazyLock::new(|| {
+    NEW.union(&FieldSet::from_paths(&[
+        &["metadata", "deletionTimestamp"],
+        &["metadata", "deletionGracePeriodSeconds"],
+    ]))
+});
+static UNOWNED_WITH_STATUS: LazyLock<FieldSet> = LazyLock::new(|| UNOWNED.union(&STATUS));
+/// The spec of a request for approval never changes, so upstream gives it no owner.
+static REQUEST: LazyLock<FieldSet> =
+    LazyLock::new(|| FieldSet::from_paths(&[&["spec"], &["status"]]));
+static UNOWNED_WITH_REQUEST: LazyLock<FieldSet> = LazyLock::new(|| UNOWNED.union(&REQUEST));
 static SYSTEM_METADATA: LazyLock<FieldSet> =
     LazyLock::new(|| NEW.union(&FieldSet::from_paths(&[&["metadata"]])));
 
@@ -39,10 +50,12 @@ pub(crate) fn system_metadata() -> &'static FieldSet {
 
 /// The fields that get no owner on create: system metadata, and the status if it is a subresource.
 pub(crate) fn unowned_on_create(kind: &Kind) -> &'static FieldSet {
-    if kind.has_status() {
-        &NEW_WITH_STATUS
+    if kind.has_subresource(Subresource::Approval) {
+        &UNOWNED_WITH_REQUEST
+    } else if kind.has_status() {
+        &UNOWNED_WITH_STATUS
     } else {
-        &NEW
+        &UNOWNED
     }
 }
 
@@ -50,6 +63,7 @@ pub(crate) fn unowned_on_create(kind: &Kind) -> &'static FieldSet {
 pub(crate) fn reset_fields(kind: &Kind, subresource: Option<Subresource>) -> &FieldSet {
     match subresource {
         Some(Subresource::Status | Subresource::Approval) => kind.status_reset_fields(),
+        None if kind.has_subresource(Subresource::Approval) => &REQUEST,
         None | Some(Subresource::Finalize) if kind.has_status() => &STATUS,
         _ => &NOTHING,
     }

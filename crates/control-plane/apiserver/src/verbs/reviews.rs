@@ -13,6 +13,7 @@ use crate::request::body::Body;
 use crate::request::decode::{decode, match_namespace};
 use crate::request::{Context, ResponseObject, Target, User, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
+use crate::verbs::write::field_manager;
 
 impl ApiServer {
     pub(crate) async fn review(
@@ -26,6 +27,10 @@ impl ApiServer {
         let mut warnings = Vec::new();
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
+        target.kind.complete(&mut object);
+        let (manager, now) = (field_manager(context, options), self.now_rfc3339());
+        self.writer(target, &manager, &now)
+            .update(None, &mut object);
         let status = match review {
             Review::Token => self.token_review(&object).await?,
             Review::SelfSubject => json!({"userInfo": user_info(&context.user)}),
@@ -37,7 +42,7 @@ impl ApiServer {
             Review::Binding => return Err(not_supported(&target.kind, "create")),
         };
         object["status"] = status;
-        object["metadata"]["creationTimestamp"] = Value::Null;
+        target.kind.complete(&mut object);
         Ok(WriteResponse::created(
             ResponseObject::Rendered(object),
             warnings,
