@@ -73,6 +73,8 @@ const COLUMNS: &[Column] = &[
 ];
 
 fn default(object: &mut Value) {
+    // Upstream's conversion adds the annotation before managed fields are recorded, so it belongs to the writer.
+    set_template_generation(object, template_generation(object));
     let spec = ensure_object(object_mut(object), "spec");
     let strategy = ensure_object(spec, "updateStrategy");
     default_if_empty(strategy, "type", "RollingUpdate");
