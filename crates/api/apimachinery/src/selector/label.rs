@@ -33,6 +33,8 @@ pub struct Requirement {
     pub operator: Operator,
     /// Values, sorted.
     pub values: BTreeSet<String>,
+    /// Whether it was written with `in` or `notin`, and so is printed that way even with one value.
+    is_set_based: bool,
 }
 
 impl Requirement {
@@ -45,6 +47,14 @@ impl Requirement {
             key: key.into(),
             operator,
             values: values.into_iter().collect(),
+            is_set_based: false,
+        }
+    }
+
+    fn set_based(self) -> Self {
+        Self {
+            is_set_based: matches!(self.operator, Operator::In | Operator::NotIn),
+            ..self
         }
     }
 
@@ -174,7 +184,7 @@ impl LabelSelector {
                 }
             };
             let values = expression.values.iter().flatten().cloned();
-            requirements.push(Requirement::new(&expression.key, operator, values));
+            requirements.push(Requirement::new(&expression.key, operator, values).set_based());
         }
         requirements.sort_by(|left, right| left.key.cmp(&right.key));
         Ok(Self {
@@ -212,6 +222,7 @@ impl fmt::Display for LabelSelector {
                 key,
                 operator,
                 values,
+                is_set_based,
             } = requirement;
             let comma = if idx == 0 { "" } else { "," };
             let first = values.first().map(String::as_str).unwrap_or_default();
@@ -223,9 +234,9 @@ impl fmt::Display for LabelSelector {
                     .join(",")
             };
             match operator {
-                Operator::In if values.len() == 1 => write!(f, "{comma}{key}={first}")?,
+                Operator::In if !is_set_based => write!(f, "{comma}{key}={first}")?,
                 Operator::In => write!(f, "{comma}{key} in ({})", list())?,
-                Operator::NotIn if values.len() == 1 => write!(f, "{comma}{key}!={first}")?,
+                Operator::NotIn if !is_set_based => write!(f, "{comma}{key}!={first}")?,
                 Operator::NotIn => write!(f, "{comma}{key} notin ({})", list())?,
                 Operator::Exists => write!(f, "{comma}{key}")?,
                 Operator::DoesNotExist => write!(f, "{comma}!{key}")?,
@@ -289,9 +300,11 @@ impl<'a> Parser<'a> {
             return Ok(Requirement::new(key, Operator::Exists, []));
         }
         let operator = match self.next() {
-            Token::Word("in") => return Ok(Requirement::new(key, Operator::In, self.values()?)),
+            Token::Word("in") => {
+                return Ok(Requirement::new(key, Operator::In, self.values()?).set_based());
+            }
             Token::Word("notin") => {
-                return Ok(Requirement::new(key, Operator::NotIn, self.values()?));
+                return Ok(Requirement::new(key, Operator::NotIn, self.values()?).set_based());
             }
             Token::Equal | Token::DoubleEqual => Operator::In,
             Token::NotEqual => Operator::NotIn,
@@ -432,6 +445,9 @@ mod tests {
         let selector = selector.unwrap();
         assert_eq!(selector.to_string(), "a notin (x,y),b=1");
         assert!(LabelSelector::parse("a notin (x,y),b=1").unwrap() == selector);
+        for text in ["a in (x),b notin (y)", "a=x,b!=y"] {
+            assert_eq!(LabelSelector::parse(text).unwrap().to_string(), text);
+        }
         assert!(!LabelSelector::nothing().matches(&json!({})));
         let reject_if_any = json!({"matchExpressions": [{"key": "a", "operator": "Near"}]});
         assert!(LabelSelector::from_value(&reject_if_any).is_err());
