@@ -259,3 +259,31 @@ async fn ip_address_object_reserves_address() {
         assert_eq!(requested.await.is_err(), is_reserved, "{manager}");
     }
 }
+
+#[tokio::test]
+async fn requested_node_ports_must_be_possible_and_free() {
+    let server = testing::server().await;
+    let with_port =
+        |port: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": port}]});
+    for port in [70_000, -1] {
+        let status = create_error(
+            &server,
+            "services",
+            "default",
+            service("a", with_port(port)),
+        )
+        .await;
+        assert_contains(
+            &status,
+            &format!("nodePort: Invalid value: {port}: provided port is not in the valid range"),
+        );
+    }
+    let named_only = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false,
+        "ports": [{"port": 80, "nodePort": 30_001}]});
+    create(&server, "services", "default", service("a", named_only)).await;
+    let health_check = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30_001});
+    for spec in [with_port(30_001), health_check] {
+        let status = create_error(&server, "services", "default", service("b", spec)).await;
+        assert_contains(&status, "30001: provided port is already allocated");
+    }
+}

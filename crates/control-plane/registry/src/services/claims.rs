@@ -22,6 +22,7 @@ const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 /// The value of that label for upstream's allocator. Such an object was copied from another cluster, and must not block the
 /// address of the Service that was copied with it.
 const ALLOCATOR: &str = "ipallocator.k8s.io";
+pub(super) const PORT_TAKEN: &str = "provided port is already allocated";
 /// The number of random attempts before falling back to a linear search.
 const RANDOM_ATTEMPTS: usize = 16;
 
@@ -143,21 +144,32 @@ impl<'a> Allocator<'a> {
         Err(self.invalid(FieldError::invalid("spec.clusterIPs", json!([ip]), detail)))
     }
 
-    pub(super) fn check_port(&self, idx: usize, port: u16) -> Result<(), Status> {
-        let range = self.registry.service_ranges.node_ports.clone();
-        let detail = if !range.contains(&port) {
-            format!(
+    pub(super) fn check_port(&self, idx: usize, port: i64) -> Result<(), Status> {
+        self.why_unavailable(port)
+            .map_or(Ok(()), |detail| Err(self.invalid_port(idx, port, &detail)))
+    }
+
+    pub(super) fn invalid_port(&self, idx: usize, port: i64, detail: &str) -> Status {
+        let field = format!("spec.ports[{idx}].nodePort");
+        self.invalid(FieldError::invalid(field, port, detail))
+    }
+
+    /// Why a Service cannot have a node port that it asks for.
+    pub(super) fn why_unavailable(&self, port: i64) -> Option<String> {
+        let range = &self.registry.service_ranges.node_ports;
+        if !u16::try_from(port).is_ok_and(|port| range.contains(&port)) {
+            return Some(format!(
                 "provided port is not in the valid range. The range of valid ports is {}-{}",
                 range.start(),
                 range.end()
-            )
-        } else if self.is_free(NODE_PORT_CLAIMS, &port.to_string()) {
-            return Ok(());
-        } else {
-            "provided port is already allocated".to_owned()
-        };
-        let field = format!("spec.ports[{idx}].nodePort");
-        Err(self.invalid(FieldError::invalid(field, port, detail)))
+            ));
+        }
+        (!self.is_free(NODE_PORT_CLAIMS, &port.to_string())).then(|| PORT_TAKEN.to_owned())
+    }
+
+    /// Keeps [`Self::free_port`] from choosing a port that the Service names itself.
+    pub(super) fn reserve(&mut self, port: u16) {
+        self.picked.insert(port.to_string());
     }
 
     fn invalid(&self, error: FieldError) -> Status {

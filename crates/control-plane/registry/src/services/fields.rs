@@ -4,10 +4,11 @@
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
+use kontiki_apimachinery::field_error::FieldError;
 use kontiki_base::status::Status;
 use serde_json::{Map, Value, json};
 
-use super::claims::Allocator;
+use super::claims::{Allocator, PORT_TAKEN};
 
 /// The addresses that a Service holds.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,7 +26,7 @@ impl Allocations {
                 .ips
                 .extend(all.into_iter().filter(|ip| ip != "None"));
         }
-        if needs_node_ports(service) {
+        if may_have_node_ports(service) {
             let ports = ports(service)
                 .iter()
                 .filter_map(|port| node_port(&port["nodePort"]));
@@ -35,6 +36,10 @@ impl Allocations {
             .ports
             .extend(node_port(&service["spec"]["healthCheckNodePort"]));
         allocations
+    }
+
+    fn has_port(&self, port: i64) -> bool {
+        u16::try_from(port).is_ok_and(|port| self.ports.contains(&port))
     }
 }
 
@@ -91,6 +96,16 @@ fn needs_node_ports(service: &Value) -> bool {
     }
 }
 
+/// A LoadBalancer holds the node ports that it names, even if it gets no others.
+fn may_have_node_ports(service: &Value) -> bool {
+    matches!(text(service, "type"), "NodePort" | "LoadBalancer")
+}
+
+/// The number in a field for a node port, whether or not it can be one.
+fn requested_port(value: &Value) -> Option<i64> {
+    value.as_i64().filter(|port| *port != 0)
+}
+
 fn needs_health_check_port(service: &Value) -> bool {
     text(service, "type") == "LoadBalancer" && text(service, "externalTrafficPolicy") == "Local"
 }
@@ -107,9 +122,12 @@ pub(super) fn carry_over(new: &mut Value, old: &Value) {
         for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
             keep_field(new, old, field);
         }
-    } else if !needs_cluster_ip(new) && cluster_ip(new) == cluster_ip(old) {
+    } else if needs_cluster_ip(old) && cluster_ip(new) == cluster_ip(old) {
         for field in ["clusterIP", "clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
-            spec_mut(new).remove(field);
+            // Validation rejects a value that the same update has changed.
+            if new["spec"][field] == old["spec"][field] {
+                spec_mut(new).remove(field);
+            }
         }
     }
     match (needs_node_ports(old), needs_node_ports(new)) {
@@ -150,7 +168,7 @@ fn keep_node_ports(new: &mut Value, old: &Value) {
         .collect();
     for port in list
         .iter_mut()
-        .filter(|port| node_port(&port["nodePort"]).is_none())
+        .filter(|port| requested_port(&port["nodePort"]).is_none())
     {
         let same = existing.get(&port_key(port));
         let found = same.and_then(|other| node_port(&other["nodePort"]));
@@ -190,14 +208,59 @@ pub(super) fn fill(
     if needs_cluster_ip(new) {
         fill_ips(new, before, allocator)?;
     }
-    if needs_node_ports(new) {
-        fill_ports(new, before, allocator)?;
+    if may_have_node_ports(new) {
+        check_ports(new, before, allocator)?;
     }
-    if needs_health_check_port(new) && node_port(&new["spec"]["healthCheckNodePort"]).is_none() {
+    if needs_health_check_port(new) {
+        check_health_check_port(new, before, allocator)?;
+    }
+    for port in Allocations::from_service(new).ports {
+        allocator.reserve(port);
+    }
+    if needs_node_ports(new) {
+        fill_ports(new, allocator)?;
+    }
+    if needs_health_check_port(new) && requested_port(&new["spec"]["healthCheckNodePort"]).is_none()
+    {
         let port = allocator.free_port()?;
         spec_mut(new).insert("healthCheckNodePort".into(), json!(port));
     }
     Ok(())
+}
+
+fn check_ports(new: &Value, before: &Allocations, allocator: &Allocator<'_>) -> Result<(), Status> {
+    let health_check = requested_port(&new["spec"]["healthCheckNodePort"]);
+    for (idx, port) in ports(new).iter().enumerate() {
+        let Some(number) = requested_port(&port["nodePort"]) else {
+            continue;
+        };
+        if !before.has_port(number) {
+            allocator.check_port(idx, number)?;
+        } else if health_check == Some(number) {
+            return Err(allocator.invalid_port(idx, number, PORT_TAKEN));
+        }
+    }
+    Ok(())
+}
+
+fn check_health_check_port(
+    new: &Value,
+    before: &Allocations,
+    allocator: &Allocator<'_>,
+) -> Result<(), Status> {
+    // Validation reports a number that is no port at all.
+    let port = node_port(&new["spec"]["healthCheckNodePort"]);
+    let Some(port) = port.filter(|port| !before.ports.contains(port)) else {
+        return Ok(());
+    };
+    let is_own = ports(new).iter().any(|own| own["nodePort"] == port);
+    let cause = allocator.why_unavailable(port.into());
+    match cause.or_else(|| is_own.then(|| PORT_TAKEN.to_owned())) {
+        None => Ok(()),
+        Some(cause) => Err(Status::internal(format!(
+            "Internal error occurred: failed to allocate requested HealthCheck NodePort {port}: {cause}"
+        ))),
+    }
 }
 
 fn fill_ips(
@@ -215,6 +278,18 @@ fn fill_ips(
         spec.entry("clusterIPs").or_insert_with(|| json!(["None"]));
         return Ok(());
     }
+    if let Some(idx) = requested
+        .iter()
+        .position(|ip| ip.parse::<IpAddr>().is_err())
+    {
+        let detail = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
+        let error = FieldError::invalid(
+            format!("spec.clusterIPs[{idx}]"),
+            requested[idx].as_str(),
+            detail,
+        );
+        return Err(allocator.invalid_fields(&[error]));
+    }
     let families = new["spec"]["ipFamilies"].as_array().cloned();
     let families = families.unwrap_or_default();
     let is_known = |family: &Value| family == "IPv4" || family == "IPv6";
@@ -223,8 +298,7 @@ fn fill_ips(
     }
     let mut ips = Vec::new();
     for i in 0..families.len().max(requested.len()) {
-        let requested_ip = requested.get(i).filter(|ip| !ip.is_empty());
-        let ip = match (requested_ip, families.get(i).and_then(Value::as_str)) {
+        let ip = match (requested.get(i), families.get(i).and_then(Value::as_str)) {
             (Some(ip), _) if before.ips.contains(ip) => ip.clone(),
             // Validation rejects a change of an allocated address.
             (Some(_), _) if i < before.ips.len() => return Ok(()),
@@ -242,19 +316,7 @@ fn fill_ips(
     Ok(())
 }
 
-fn fill_ports(
-    new: &mut Value,
-    before: &Allocations,
-    allocator: &mut Allocator<'_>,
-) -> Result<(), Status> {
-    let mut existing = before.ports.clone();
-    for (idx, port) in ports(new).iter().enumerate() {
-        if let Some(number) = node_port(&port["nodePort"])
-            && existing.insert(number)
-        {
-            allocator.check_port(idx, number)?;
-        }
-    }
+fn fill_ports(new: &mut Value, allocator: &mut Allocator<'_>) -> Result<(), Status> {
     let Some(list) = new["spec"]["ports"].as_array_mut() else {
         return Ok(());
     };
