@@ -1,132 +1,270 @@
-//! JSON patch (RFC 6902).
+//! JSON patch (RFC 6902), as lenient as upstream's library: `replace` adds a missing field, a missing field reads as null, and a
+//! negative index counts from the end of its list. Scripts, webhooks and kube-rs rely on that.
 //!
 //! Small operations can have large effects: copies make a document grow exponentially, moves nest it without end, and each
 //! insertion at the front of a list shifts all of its items. So every operation is checked before it is applied.
 
-use json_patch::{Patch, PatchOperation};
+use kontiki_apimachinery::field_error::{MAX_ERRORS, MAX_PATH_BYTES, truncated};
 use kontiki_apimachinery::size::{Budget, MAX_OBJECTS, Size, TooLarge};
 use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
-use serde::Deserialize as _;
-use serde_json::Value;
+use serde_json::{Map, Value};
 
 /// Maximum number of list items that one patch may shift. It allows the maximum number of operations, each at the front of a
 /// list with that many items.
 const MAX_SHIFTED_ITEMS: usize = 2 * limits::PATCH_OPS * limits::PATCH_OPS;
 
+/// The fields of an operation that hold strings. The only other one is `value`.
+const TEXT_FIELDS: [&str; 3] = ["op", "path", "from"];
+
+/// Why an operation was not applied.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("op must be add, remove, replace, move, copy or test")]
+    UnknownOperation,
+    #[error("{0} is missing")]
+    MissingField(&'static str),
+    #[error("{0:?} does not exist")]
+    NotFound(String),
+    #[error("the object or list that should contain {0:?} does not exist")]
+    NoParent(String),
+    #[error("the test of {0:?} found another value")]
+    TestFailed(String),
+    #[error("{}", .0.message)]
+    Limit(Status),
+}
+
+impl From<TooLarge> for Error {
+    fn from(error: TooLarge) -> Self {
+        Self::Limit(error.into())
+    }
+}
+
+fn shown(path: &str) -> String {
+    truncated(path.to_owned(), MAX_PATH_BYTES)
+}
+
 /// Applies `patch` to `document`. After an error the document may be partly patched, so the caller must drop it.
 pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
-    let n_ops = patch.as_array().map_or(0, Vec::len);
-    if n_ops > limits::PATCH_OPS {
-        let message = format!(
-            "Request entity too large: The allowed maximum operations in a JSON patch is {}, got {n_ops}",
-            limits::PATCH_OPS
-        );
-        return Err(Status::new(Reason::RequestEntityTooLarge, message));
-    }
-    let decoding = |error| Status::bad_request(format!("error decoding patch: {error}"));
-    let Value::Array(ops) = patch else {
-        return Patch::deserialize(patch).map(drop).map_err(decoding);
-    };
-    // A malformed operation is reported before any other error. Decoding copies values, so only one is kept at a time.
-    for op in ops {
-        PatchOperation::deserialize(op).map_err(decoding)?;
-    }
-    let mut costs = Costs::new();
-    for op in ops {
-        let op = &PatchOperation::deserialize(op).map_err(decoding)?;
-        costs.charge(document, op)?;
-        if let PatchOperation::Test(test) = op
-            && test.value.is_null()
-            && is_absent(document, test.path.as_str())
-        {
-            continue;
-        }
-        json_patch::patch_unsafe(document, std::slice::from_ref(op)).map_err(|_| {
-            let message = "the server rejected our request due to an error in our request";
-            Status::new(Reason::Invalid, message)
+    let mut patcher = Patcher::new(document);
+    for (idx, op) in decode(patch)?.iter().enumerate() {
+        patcher.apply(op).map_err(|error| match error {
+            Error::Limit(status) => status,
+            cause => {
+                let message = format!(
+                    "the server rejected our request due to an error in our request: operation {idx} of the JSON patch: {cause}"
+                );
+                Status::new(Reason::Invalid, message)
+            }
         })?;
     }
     Ok(())
 }
 
-/// Whether `path` names a missing field of an existing object. Upstream's patch library lets a test of such a field against
-/// null pass, and kube-rs relies on that to add its finalizer.
-fn is_absent(document: &Value, path: &str) -> bool {
-    let Some((parent, _)) = path.rsplit_once('/') else {
-        return false;
-    };
-    let parent = document.pointer(parent);
-    parent.is_some_and(Value::is_object) && document.pointer(path).is_none()
+/// The errors of strict decoding for fields that operations do not have.
+pub(crate) fn unknown_fields(patch: &Value) -> Vec<String> {
+    let ops = patch.as_array().into_iter().flatten().enumerate();
+    let names = ops.flat_map(|(idx, op)| {
+        let names = op.as_object().into_iter().flat_map(Map::keys);
+        names.map(move |name| (idx, name.as_str()))
+    });
+    names
+        .filter(|(_, name)| *name != "value" && !TEXT_FIELDS.contains(name))
+        .take(MAX_ERRORS)
+        .map(|(idx, name)| format!("json patch unknown field \"[{idx}].{}\"", shown(name)))
+        .collect()
 }
 
-/// What the operations of a patch have cost so far.
-struct Costs {
+fn decode(patch: &Value) -> Result<&[Value], Status> {
+    let malformed = |cause: &str| Status::bad_request(format!("error decoding patch: {cause}"));
+    let ops = match patch {
+        Value::Array(ops) => ops.as_slice(),
+        Value::Null => &[],
+        _ => return Err(malformed("a JSON patch must be a list of operations")),
+    };
+    if ops.len() > limits::PATCH_OPS {
+        let message = format!(
+            "Request entity too large: The allowed maximum operations in a JSON patch is {}, got {}",
+            limits::PATCH_OPS,
+            ops.len()
+        );
+        return Err(Status::new(Reason::RequestEntityTooLarge, message));
+    }
+    for (idx, op) in ops.iter().enumerate() {
+        if !op.is_object() && !op.is_null() {
+            return Err(malformed(&format!("operation {idx} must be an object")));
+        }
+        let is_mistyped = |field: &&str| !op[*field].is_string() && !op[*field].is_null();
+        if let Some(field) = TEXT_FIELDS.into_iter().find(is_mistyped) {
+            return Err(malformed(&format!(
+                "{field} of operation {idx} must be a string"
+            )));
+        }
+    }
+    Ok(ops)
+}
+
+/// A document, and what the operations on it have cost so far.
+struct Patcher<'a> {
+    document: &'a mut Value,
     copied: Budget,
     /// Values that were moved to a greater depth, which requires measuring them.
     moved: Budget,
     n_shifted_items: usize,
 }
 
-impl Costs {
-    const fn new() -> Self {
+impl<'a> Patcher<'a> {
+    fn new(document: &'a mut Value) -> Self {
         let bytes = limits::REQUEST_BYTES;
         Self {
+            document,
             copied: Budget::new("the copies of the JSON patch", bytes, MAX_OBJECTS / 2),
             moved: Budget::new("the moves of the JSON patch", 2 * bytes, 2 * MAX_OBJECTS),
             n_shifted_items: 0,
         }
     }
 
-    /// Rejects an operation that would exceed a limit. Invalid paths pass, because applying the operation reports them.
-    fn charge(&mut self, document: &Value, op: &PatchOperation) -> Result<(), Status> {
-        let path = op.path().as_str();
-        let size_at = |from: &str| {
-            document
-                .pointer(from)
-                .map(Size::measure)
-                .unwrap_or_default()
-        };
-        match op {
-            PatchOperation::Add(add) => check_depth(path, Size::measure(&add.value))?,
-            PatchOperation::Replace(replace) => {
-                return check_depth(path, Size::measure(&replace.value));
+    fn apply(&mut self, op: &Value) -> Result<(), Error> {
+        let text = |field: &'static str| op[field].as_str().ok_or(Error::MissingField(field));
+        let (name, path, value) = (text("op")?, text("path")?, &op["value"]);
+        match name {
+            "add" => {
+                check_depth(path, Size::measure(value))?;
+                self.add(path, value.clone())
             }
-            PatchOperation::Copy(copy) => {
-                let size = size_at(copy.from.as_str());
-                self.copied.charge(size)?;
-                check_depth(path, size)?;
+            "remove" => self.remove(path).map(drop),
+            "replace" => {
+                check_depth(path, Size::measure(value))?;
+                replace(self.document, path, value.clone())
             }
-            PatchOperation::Move(moved) => {
-                let from = moved.from.as_str();
+            "move" => {
+                let from = text("from")?;
+                let value = self.remove(from)?;
                 if depth_of(path) > depth_of(from) {
-                    let size = size_at(from);
+                    let size = Size::measure(&value);
                     self.moved.charge(size)?;
                     check_depth(path, size)?;
                 }
-                self.shift(document, from)?;
+                self.add(path, value)
             }
-            PatchOperation::Remove(_) => {}
-            PatchOperation::Test(_) => return Ok(()),
+            "copy" => {
+                let value = get(self.document, text("from")?)?;
+                let size = Size::measure(value);
+                self.copied.charge(size)?;
+                check_depth(path, size)?;
+                let value = value.clone();
+                self.add(path, value)
+            }
+            "test" => {
+                let actual = match path {
+                    "" => &*self.document,
+                    path => get(self.document, path)?,
+                };
+                let is_equal = actual == value;
+                is_equal
+                    .then_some(())
+                    .ok_or_else(|| Error::TestFailed(shown(path)))
+            }
+            _ => Err(Error::UnknownOperation),
         }
-        self.shift(document, path)
     }
 
-    /// Counts the list items that an insertion or a removal at `path` shifts.
-    fn shift(&mut self, document: &Value, path: &str) -> Result<(), Status> {
-        let n_items = path.rsplit_once('/').and_then(|(parent, idx)| {
-            let idx: usize = idx.parse().ok()?;
-            document.pointer(parent)?.as_array()?.len().checked_sub(idx)
-        });
-        self.n_shifted_items += n_items.unwrap_or(0);
-        if self.n_shifted_items > MAX_SHIFTED_ITEMS {
-            let message = format!(
-                "the JSON patch would shift more than {MAX_SHIFTED_ITEMS} list items: replace long lists as a whole"
-            );
-            return Err(TooLarge(message).into());
+    fn add(&mut self, path: &str, value: Value) -> Result<(), Error> {
+        match parent(self.document, path)? {
+            (Parent::Object(fields), key) => _ = fields.insert(key, value),
+            (Parent::List(items), key) if key == "-" => items.push(value),
+            (Parent::List(items), key) => {
+                let idx = index(&key, items.len() + 1, path)?;
+                charge_shift(&mut self.n_shifted_items, items.len() - idx)?;
+                items.insert(idx, value);
+            }
         }
         Ok(())
     }
+
+    fn remove(&mut self, path: &str) -> Result<Value, Error> {
+        match parent(self.document, path)? {
+            (Parent::Object(fields), key) => fields
+                .remove(&key)
+                .ok_or_else(|| Error::NotFound(shown(path))),
+            (Parent::List(items), key) => {
+                let idx = index(&key, items.len(), path)?;
+                charge_shift(&mut self.n_shifted_items, items.len() - idx)?;
+                Ok(items.remove(idx))
+            }
+        }
+    }
+}
+
+fn replace(document: &mut Value, path: &str, value: Value) -> Result<(), Error> {
+    if path.is_empty() && (value.is_object() || value.is_array()) {
+        *document = value;
+        return Ok(());
+    }
+    match parent(document, path)? {
+        (Parent::Object(fields), key) => _ = fields.insert(key, value),
+        (Parent::List(items), key) => {
+            let idx = index(&key, items.len(), path)?;
+            items[idx] = value;
+        }
+    }
+    Ok(())
+}
+
+fn get<'a>(document: &'a mut Value, path: &str) -> Result<&'a Value, Error> {
+    Ok(match parent(document, path)? {
+        (Parent::Object(fields), key) => fields.get(&key).unwrap_or(&Value::Null),
+        (Parent::List(items), key) => &items[index(&key, items.len(), path)?],
+    })
+}
+
+enum Parent<'a> {
+    Object(&'a mut Map<String, Value>),
+    List(&'a mut Vec<Value>),
+}
+
+/// The object or list that the last step of a path selects from, and that step.
+fn parent<'a>(document: &'a mut Value, path: &str) -> Result<(Parent<'a>, String), Error> {
+    let missing = || Error::NoParent(shown(path));
+    let unescape = |step: &str| step.replace("~1", "/").replace("~0", "~");
+    let (steps, last) = path.rsplit_once('/').ok_or_else(missing)?;
+    let mut current = document;
+    for step in steps.split('/').skip(1) {
+        current = match current {
+            Value::Object(fields) => fields.get_mut(&unescape(step)).ok_or_else(missing)?,
+            Value::Array(items) => {
+                let idx = index(step, items.len(), path)?;
+                &mut items[idx]
+            }
+            _ => return Err(missing()),
+        };
+    }
+    match current {
+        Value::Object(fields) => Ok((Parent::Object(fields), unescape(last))),
+        Value::Array(items) => Ok((Parent::List(items), last.to_owned())),
+        _ => Err(missing()),
+    }
+}
+
+/// The position among `len` that a step of `path` selects.
+fn index(step: &str, len: usize, path: &str) -> Result<usize, Error> {
+    let idx = step.parse::<isize>().ok().and_then(|idx| match idx {
+        ..0 => len.checked_add_signed(idx),
+        _ => Some(idx.unsigned_abs()),
+    });
+    idx.filter(|idx| *idx < len)
+        .ok_or_else(|| Error::NotFound(shown(path)))
+}
+
+/// Counts the list items that an insertion or a removal shifts.
+fn charge_shift(n_shifted: &mut usize, n_items: usize) -> Result<(), TooLarge> {
+    *n_shifted += n_items;
+    if *n_shifted > MAX_SHIFTED_ITEMS {
+        return Err(TooLarge(format!(
+            "the JSON patch would shift more than {MAX_SHIFTED_ITEMS} list items: replace long lists as a whole"
+        )));
+    }
+    Ok(())
 }
 
 /// The number of steps of a JSON pointer.
@@ -135,12 +273,12 @@ fn depth_of(path: &str) -> usize {
 }
 
 /// Rejects a value that would exceed the nesting limit at `path`.
-fn check_depth(path: &str, value: Size) -> Result<(), Status> {
+fn check_depth(path: &str, value: Size) -> Result<(), Error> {
     if depth_of(path) + value.depth > limits::NESTING_DEPTH {
-        return Err(Status::bad_request(format!(
+        return Err(Error::Limit(Status::bad_request(format!(
             "the result of the JSON patch would be nested deeper than {}",
             limits::NESTING_DEPTH
-        )));
+        ))));
     }
     Ok(())
 }
@@ -203,14 +341,68 @@ mod tests {
                 Reason::Invalid,
             ),
             (json!({"op": "add"}), Reason::BadRequest),
+            (json!([{"op": "frobnicate", "path": "/b"}]), Reason::Invalid),
+            (json!([{"op": "remove"}]), Reason::Invalid),
+            (json!([{"op": "remove", "path": 1}]), Reason::BadRequest),
             (
-                json!([{"op": "frobnicate", "path": "/b"}]),
-                Reason::BadRequest,
+                json!([{"op": "add", "path": "/b/c", "value": 1}]),
+                Reason::Invalid,
             ),
         ];
         for (patch, reason) in cases {
             let status = apply(&mut json!({"b": 1}), &patch).unwrap_err();
             assert_eq!(status.reason, reason, "{patch}");
+        }
+    }
+
+    #[test]
+    fn operations_are_as_lenient_as_upstreams() {
+        for (op, expected) in [
+            (
+                json!({"op": "replace", "path": "/b", "value": 3}),
+                Some(json!({"a": [1, 2], "b": 3})),
+            ),
+            (
+                json!({"op": "add", "path": "/b~1~01"}),
+                Some(json!({"a": [1, 2], "b/~1": null})),
+            ),
+            (
+                json!({"op": "copy", "from": "/c", "path": "/b"}),
+                Some(json!({"a": [1, 2], "b": null})),
+            ),
+            (
+                json!({"op": "remove", "path": "/a/-1"}),
+                Some(json!({"a": [1]})),
+            ),
+            (
+                json!({"op": "remove", "path": "/a/01"}),
+                Some(json!({"a": [1]})),
+            ),
+            (
+                json!({"op": "replace", "path": "/a/-2", "value": 3}),
+                Some(json!({"a": [3, 2]})),
+            ),
+            (
+                json!({"op": "add", "path": "/a/-1", "value": 3}),
+                Some(json!({"a": [1, 2, 3]})),
+            ),
+            (
+                json!({"op": "add", "path": "/a/-3", "value": 3}),
+                Some(json!({"a": [3, 1, 2]})),
+            ),
+            (
+                json!({"op": "replace", "path": "", "value": {}}),
+                Some(json!({})),
+            ),
+            (json!({"op": "remove", "path": "/a/-3"}), None),
+            (json!({"op": "remove", "path": "/a/-"}), None),
+            (json!({"op": "replace", "path": "/a/2", "value": 3}), None),
+            (json!({"op": "move", "from": "/c", "path": "/b"}), None),
+            (json!({"op": "move", "from": "/a", "path": "/a/0"}), None),
+        ] {
+            let mut document = json!({"a": [1, 2]});
+            let result = apply(&mut document, &json!([op]));
+            assert_eq!(result.ok().map(|()| document), expected, "{op}");
         }
     }
 

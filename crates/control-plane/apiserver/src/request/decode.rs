@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use serde_json::{Value, json};
@@ -29,12 +29,12 @@ pub(crate) fn decode(
     };
     report(strict, validation, warnings)
         .map_err(|error| cannot_be_handled(kind, &format!("strict decoding error: {error}")))?;
-    warnings.extend(dedup_owners(&mut object));
+    warnings.extend(dedup_owners(&mut object, ""));
     Ok(object)
 }
 
-/// Removes duplicate owner references, which clients create that append without looking.
-fn dedup_owners(object: &mut Value) -> Option<String> {
+/// Removes duplicate owner references, which clients create that append without looking. `when` is a part of the warning.
+pub(crate) fn dedup_owners(object: &mut Value, when: &str) -> Option<String> {
     let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?;
     let owners = owners.as_array_mut().filter(|owners| owners.len() > 1)?;
     let mut seen = HashSet::new();
@@ -49,7 +49,7 @@ fn dedup_owners(object: &mut Value) -> Option<String> {
     });
     (!dropped.is_empty()).then(|| {
         format!(
-            ".metadata.ownerReferences contains duplicate entries; API server dedups owner references in 1.20+, and \
+            ".metadata.ownerReferences contains duplicate entries{when}; API server dedups owner references in 1.20+, and \
              may reject such requests as early as 1.24; please fix your requests; duplicate UID(s) observed: {}",
             dropped.join(", ")
         )
@@ -179,4 +179,15 @@ pub(crate) fn match_name(target: &Target, object: &mut Value) -> Result<(), Stat
     }
     metadata.insert("name".into(), json!(target.name));
     Ok(())
+}
+
+/// The result of an update or a patch must have the name in the URL.
+pub(crate) fn require_name(target: &Target, object: &mut Value) -> Result<(), Status> {
+    if Meta::new(object).name().is_empty() {
+        return Err(Status::bad_request(format!(
+            "the name of the object ({} based on URL) was undeterminable: name must be provided",
+            target.name
+        )));
+    }
+    match_name(target, object)
 }

@@ -18,7 +18,7 @@ use crate::request::body::Body;
 use crate::request::decode::{decode, match_namespace, recheck};
 use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
-use crate::verbs::write::{definition_check, field_manager, namespace_check, op_error};
+use crate::verbs::write::{definition_check, echo, field_manager, namespace_check, op_error};
 
 /// Attempts to find a generated name that is free; upstream's `maxNameGenerationCreateAttempts`.
 const MAX_NAME_ATTEMPTS: usize = 8;
@@ -122,7 +122,10 @@ impl ApiServer {
         warnings.append(&mut effects.warnings);
         self.registry().identify(&mut object);
         self.authorize_content(context, target, Operation::Create(&object))?;
-        self.name_and_store(&request, object, warnings).await
+        let revision = Meta::new(&object).get("resourceVersion");
+        let revision = revision.filter(|_| options.dry_run).cloned();
+        let answer = self.name_and_store(&request, object, warnings).await?;
+        Ok(echo(answer, "resourceVersion", revision))
     }
 
     /// Attempts to store an admitted object until its generated name is free, and no other request interferes with its address or

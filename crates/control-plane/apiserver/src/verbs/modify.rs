@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kontiki_apimachinery::meta::metadata_mut;
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::limits;
 use kontiki_base::status::Status;
 use kontiki_scheme::deletion::is_finalized;
@@ -18,7 +18,7 @@ use crate::errors::{MODIFIED, conflict, not_found};
 use crate::request::{Context, ResponseObject, Target, WriteOptions, consistency};
 use crate::server::ApiServer;
 use crate::verbs::update::Admitted;
-use crate::verbs::write::op_error;
+use crate::verbs::write::{echo, op_error};
 use crate::versions;
 
 /// How long to wait for a revision that a client has seen on another replica.
@@ -32,6 +32,10 @@ pub(crate) struct Change<'w> {
     pub(crate) writer: Option<FieldManager<'w>>,
     /// The client has named a revision, so a conflict is returned to it instead of retrying.
     pub(crate) has_revision: bool,
+    /// Another uid is a conflict. In the result of a patch it is an invalid change instead.
+    pub(crate) is_uid_precondition: bool,
+    /// For a Scale that was applied: the managed fields of its workload.
+    pub(crate) managed_fields: Option<Value>,
     /// The server's own write, which is validated but bypasses admission.
     pub(crate) skips_admission: bool,
     pub(crate) warnings: Vec<String>,
@@ -44,6 +48,8 @@ impl Change<'_> {
             value,
             writer: None,
             has_revision: false,
+            is_uid_precondition: true,
+            managed_fields: None,
             skips_admission: false,
             warnings: Vec::new(),
         }
@@ -92,12 +98,18 @@ impl ApiServer {
             let old = self.working_copy(&target.kind, &object).await?;
             let change = change(&old, &object)?;
             let has_revision = change.has_revision;
+            let self_link = Meta::new(&change.value).get("selfLink").cloned();
             let admitted = self
                 .admit_change(context, target, options, &old, change)
                 .await?;
             let stored = self.store_change(context, target, options, &object, &old, admitted);
             match stored.await? {
-                Ok(modified) => return Ok(modified),
+                Ok(mut modified) => {
+                    if options.dry_run {
+                        modified.response = echo(modified.response, "selfLink", self_link);
+                    }
+                    return Ok(modified);
+                }
                 Err(OpResult::Conflict { .. } | OpResult::NotFound) if has_revision => {
                     return Err(conflict(&target.kind, &target.name, MODIFIED));
                 }

@@ -11,7 +11,9 @@ use serde_json::Value;
 use crate::extensions::conversion::ownership::Conversions;
 use crate::patch::{json, merge, strategic};
 use crate::request::body::Body;
-use crate::request::decode::{check_type, match_name, match_namespace, report, strict_errors};
+use crate::request::decode::{
+    check_type, dedup_owners, match_name, match_namespace, report, require_name, strict_errors,
+};
 use crate::request::{Context, PatchType, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
@@ -59,17 +61,18 @@ impl ApiServer {
         {
             self.catch_up(revision).await;
         }
-        let duplicate_errors = body.duplicate_errors();
+        let patch_errors = strict_errors_of(patch, &body);
         let modified = self
             .modify(context, target, options, |old, _| {
                 let mut new = versions::in_version(&target.kind, old).into_owned();
                 apply_patch(target, patch, &mut new, &body.value)?;
                 let mut warnings = Vec::new();
                 let new =
-                    self.decode_patched(target, new, &duplicate_errors, options, &mut warnings)?;
+                    self.decode_patched(target, new, &patch_errors, options, &mut warnings)?;
                 Ok(Change {
                     writer: Some(self.writer(target, &manager, &now)),
                     has_revision: has_resource_version(patch, &body.value),
+                    is_uid_precondition: false,
                     warnings,
                     ..Change::to(new)
                 })
@@ -86,7 +89,7 @@ impl ApiServer {
         &self,
         target: &Target,
         mut new: Value,
-        duplicate_errors: &[String],
+        patch_errors: &[String],
         options: &WriteOptions,
         warnings: &mut Vec<String>,
     ) -> Result<Value, Status> {
@@ -111,15 +114,19 @@ impl ApiServer {
                 ..Details::default()
             })
         };
-        check_type(&target.kind, &mut new)?;
+        check_type(&target.kind, &mut new).map_err(|status| match target.kind.definition() {
+            None => invalid(&new, status.message),
+            Some(_) => status,
+        })?;
         self.check_item_count(target, &target.kind, &new)?;
         let unknown =
             strict_errors(&target.kind, &mut new).map_err(|error| invalid(&new, error))?;
-        let strict = [duplicate_errors, unknown.as_slice()].concat();
+        let strict = [patch_errors, unknown.as_slice()].concat();
         report(strict, options.field_validation, warnings)
             .map_err(|error| invalid(&new, format!("strict decoding error: {error}")))?;
         match_namespace(target, &mut new)?;
-        match_name(target, &mut new)?;
+        require_name(target, &mut new)?;
+        warnings.extend(dedup_owners(&mut new, " after mutating admission happens"));
         self.apply_defaults(target, &target.kind, &mut new)?;
         Ok(new)
     }
@@ -162,6 +169,7 @@ impl ApiServer {
                     self.apply_defaults(target, &target.kind, &mut new)?;
                     Ok(Change {
                         has_revision: has_resource_version(PatchType::Apply { force }, &config),
+                        is_uid_precondition: false,
                         ..Change::to(new)
                     })
                 })
@@ -265,6 +273,18 @@ impl ApiServer {
         match_name(target, &mut config)?;
         Ok(config)
     }
+}
+
+/// The errors of strict decoding in the patch itself.
+fn strict_errors_of(patch: PatchType, body: &Body) -> Vec<String> {
+    let duplicates = body.duplicate_errors();
+    if patch != PatchType::Json {
+        return duplicates;
+    }
+    let duplicates = duplicates.iter().map(|error| format!("json patch {error}"));
+    duplicates
+        .chain(json::unknown_fields(&body.value))
+        .collect()
 }
 
 fn apply_patch(

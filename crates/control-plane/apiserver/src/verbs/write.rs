@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_apimachinery::time;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
@@ -137,4 +138,15 @@ pub(crate) fn write_response(object: ResponseObject, warnings: Vec<String>) -> W
         accepted: false,
         warnings,
     }
+}
+
+/// Puts a field of the metadata that the client has sent into the response of a dry run. Upstream only clears `selfLink`, and
+/// the `resourceVersion` of a new object, when it stores the object.
+pub(crate) fn echo(response: ResponseObject, field: &str, sent: Option<Value>) -> ResponseObject {
+    let Some(sent) = sent else {
+        return response;
+    };
+    let mut object = response.value();
+    metadata_mut(&mut object).insert(field.to_owned(), sent);
+    ResponseObject::Rendered(object)
 }

@@ -103,3 +103,52 @@ async fn patched_objects_are_validated_again() {
         }
     }
 }
+
+#[tokio::test]
+async fn patched_metadata_is_validated() {
+    let server = testing::server().await;
+    create_empty(&server, "configmaps", "default", "a").await;
+    let target = object("configmaps", "default", "a");
+    for (metadata, reason, message) in [
+        (
+            json!({"generateName": "No Prefix"}),
+            Reason::Invalid,
+            "metadata.generateName: Invalid value",
+        ),
+        (
+            json!({"name": null}),
+            Reason::BadRequest,
+            "name must be provided",
+        ),
+        (
+            json!({"uid": "other"}),
+            Reason::Invalid,
+            "metadata.uid: Invalid value",
+        ),
+        (
+            json!({"finalizers": ["a b/c"]}),
+            Reason::Invalid,
+            "metadata.finalizers: Invalid value",
+        ),
+        (
+            json!({"finalizers": ["mine"]}),
+            Reason::Invalid,
+            "nor is it fully qualified",
+        ),
+    ] {
+        let status = patch(&server, &target, Merge, json!({"metadata": metadata}))
+            .await
+            .unwrap_err();
+        assert_eq!(status.reason, reason, "{status}");
+        assert!(status.message.contains(message), "{status}");
+    }
+    let owner =
+        json!({"apiVersion": "v1", "kind": "Node", "name": "n", "uid": "u", "controller": true});
+    let patched = merge(
+        &server,
+        &target,
+        json!({"metadata": {"ownerReferences": [owner, owner]}}),
+    )
+    .await;
+    assert_eq!(patched["metadata"]["ownerReferences"], json!([owner]));
+}
