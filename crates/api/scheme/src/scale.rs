@@ -1,9 +1,43 @@
 //! The scale subresource (`autoscaling/v1 Scale`) of workloads with `spec.replicas` and `spec.selector`.
 
+use std::sync::LazyLock;
+
+use k8s_openapi::api::autoscaling::v1::Scale;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
+use kontiki_apimachinery::schema::{self, Checked, Schema};
 use kontiki_apimachinery::selector::LabelSelector;
 use serde_json::{Value, json};
+
+use crate::kind::Column;
+
+const COLUMNS: [Column; 4] = [
+    Column::NAME,
+    Column::integer("Desired", "The desired number of replicas."),
+    Column::integer("Available", "The observed number of replicas."),
+    Column::AGE,
+];
+
+/// Checks the types of a `Scale` that a client has sent, and prunes its unknown fields. A replica count of zero is kept.
+pub fn check(scale: &mut Value) -> Result<Checked, schema::Error> {
+    static SCHEMA: LazyLock<Schema> =
+        LazyLock::new(|| schema::compile(|generator| generator.subschema_for::<Scale>()));
+    schema::check_applied(&SCHEMA, scale)
+}
+
+/// The column definitions and the cells of a `Scale` in a Table.
+pub fn columns_and_cells(scale: &Value, now_unix_ms: u64) -> (Value, Value) {
+    let replicas = |part: &str| scale[part]["replicas"].as_i64().unwrap_or_default();
+    let (name, age) = (
+        crate::table::name(scale),
+        crate::table::age(scale, now_unix_ms),
+    );
+    let columns = COLUMNS.iter().map(Column::definition).collect();
+    (
+        columns,
+        json!([name, replicas("spec"), replicas("status"), age]),
+    )
+}
 
 pub fn scale_of(object: &Value) -> Value {
     let mut scale = bare(object);

@@ -1,18 +1,20 @@
 //! The scale subresource: creates a Scale from a workload, and applies a Scale to one.
 
-use kontiki_apimachinery::field_error::invalid_status;
-use kontiki_apimachinery::meta::Meta;
+use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
 use kontiki_scheme::managed_fields::FieldManager;
 use kontiki_state::Object;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::admission::{Effects, Request};
 use crate::patch::{json, merge};
 use crate::request::body::Body;
-use crate::request::decode::recheck;
-use crate::request::{Context, PatchType, ResponseObject, Target, WriteOptions, WriteResponse};
+use crate::request::decode::{match_name, match_namespace, recheck, report};
+use crate::request::{
+    Context, FieldValidation, PatchType, ResponseObject, Target, WriteOptions, WriteResponse,
+};
 use crate::server::ApiServer;
 use crate::verbs::modify::{Change, Modified};
 use crate::verbs::patch::{has_resource_version, preserving_type};
@@ -22,6 +24,20 @@ use crate::versions;
 
 fn scale_of(kind: &Kind, object: &Value) -> Result<Value, Status> {
     kind.scale_of(object).map_err(Status::internal)
+}
+
+/// The Scale that a write starts from. A custom resource that has no replicas yet cannot be read as a Scale, but can be scaled.
+fn scale_to_change(kind: &Kind, object: &Value) -> Result<Value, Status> {
+    scale_of(kind, object).or_else(|error| {
+        let mut object = object.clone();
+        kind.apply_scale(&mut object, &json!({}))
+            .map_err(|_| error)?;
+        scale_of(kind, &object)
+    })
+}
+
+fn invalid_scale(target: &Target, errors: &[FieldError]) -> Status {
+    invalid_status("autoscaling", "Scale", &target.name, errors)
 }
 
 impl ApiServer {
@@ -37,12 +53,17 @@ impl ApiServer {
         body: Body,
         options: &WriteOptions,
     ) -> Result<WriteResponse, Status> {
-        check_scale(target, &body.value)?;
-        self.catch_up(Meta::new(&body.value).resource_version())
-            .await;
-        let has_revision = !Meta::new(&body.value).resource_version().is_empty();
-        self.write_scale(context, target, options, has_revision, |_| {
-            Ok(body.value.clone())
+        let mut scale = body.value;
+        let warnings = decode_scale(target, &mut scale, options.field_validation)?;
+        let revision = Meta::new(&scale).resource_version();
+        self.catch_up(revision).await;
+        self.write_scale(context, target, options, |_, writer| {
+            Ok(Change {
+                writer: Some(writer),
+                has_revision: !revision.is_empty(),
+                warnings: warnings.clone(),
+                ..Change::to(scale.clone())
+            })
         })
         .await
     }
@@ -56,29 +77,45 @@ impl ApiServer {
         options: &WriteOptions,
     ) -> Result<WriteResponse, Status> {
         let has_revision = has_resource_version(patch, &body.value);
-        self.write_scale(context, target, options, has_revision, |scale| {
-            let mut scale = scale.clone();
+        self.write_scale(context, target, options, |old, writer| {
+            let mut scale = scale_to_change(&target.kind, old)?;
             match patch {
                 PatchType::Json => json::apply(&mut scale, &body.value)?,
+                PatchType::Merge => merge::apply(&mut scale, &body.value)?,
                 // A Scale has no lists, so a strategic patch is the same as a merge patch.
                 PatchType::Strategic => {
-                    preserving_type(&mut scale, |scale| merge::apply(scale, &body.value))?
+                    preserving_type(&mut scale, |scale| merge::apply(scale, &body.value))?;
                 }
-                _ => merge::apply(&mut scale, &body.value)?,
+                PatchType::Apply { force } => {
+                    return Ok(Change {
+                        has_revision,
+                        ..apply_scale(target, old, body.value.clone(), writer, force)?
+                    });
+                }
             }
-            check_scale(target, &scale)?;
-            Ok(scale)
+            let warnings = decode_scale(target, &mut scale, options.field_validation)?;
+            if scale["spec"]["replicas"].is_null() && scale_of(&target.kind, old).is_err() {
+                return Err(Status::bad_request(
+                    "the spec replicas field cannot be empty",
+                ));
+            }
+            Ok(Change {
+                writer: Some(writer),
+                has_revision,
+                warnings,
+                ..Change::to(scale)
+            })
         })
         .await
     }
 
+    /// `change` computes the new Scale from the workload.
     async fn write_scale(
         &self,
         context: &Context,
         target: &Target,
         options: &WriteOptions,
-        has_revision: bool,
-        change: impl Fn(&Value) -> Result<Value, Status>,
+        change: impl for<'w> Fn(&Value, FieldManager<'w>) -> Result<Change<'w>, Status>,
     ) -> Result<WriteResponse, Status> {
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         let Modified {
@@ -86,11 +123,7 @@ impl ApiServer {
             warnings,
         } = self
             .modify(context, target, options, |old, _| {
-                Ok(Change {
-                    writer: Some(self.writer(target, &manager, &now)),
-                    has_revision,
-                    ..Change::to(change(&scale_of(&target.kind, old)?)?)
-                })
+                change(old, self.writer(target, &manager, &now))
             })
             .await?;
         let answer = self.convert_response(&target.kind, answer).await?;
@@ -109,19 +142,25 @@ impl ApiServer {
         old: &Value,
         mut scale: Value,
         writer: Option<FieldManager<'_>>,
+        managed_fields: Option<Value>,
     ) -> Result<Admitted, Status> {
         let (target, kind) = (request.target, &request.target.kind);
-        let old_scale = scale_of(kind, old)?;
+        let old_scale = scale_to_change(kind, old)?;
         let request = Request {
             old: Some(&old_scale),
             ..*request
         };
         let mut effects = Effects::for_request(&request);
         request.mutate_by_plugins(&mut scale, &mut effects).await?;
-        check_scale(target, &scale)?;
+        decode_scale(target, &mut scale, FieldValidation::Ignore)?;
         let mut new = old.clone();
         let applied = kind.apply_scale(&mut new, &scale);
-        applied.map_err(|errors| invalid_status("autoscaling", "Scale", &target.name, &errors))?;
+        applied.map_err(|errors| invalid_scale(target, &errors))?;
+        match managed_fields {
+            None => {}
+            Some(Value::Null) => _ = metadata_mut(&mut new).remove("managedFields"),
+            Some(entries) => _ = metadata_mut(&mut new).insert("managedFields".into(), entries),
+        }
         if let Some(writer) = writer {
             let live = versions::in_version(kind, old);
             self.update_managed_fields(writer, &live, &mut new).await?;
@@ -144,11 +183,37 @@ impl ApiServer {
     }
 }
 
-/// Checks that a body is a Scale for this workload.
-fn check_scale(target: &Target, scale: &Value) -> Result<(), Status> {
-    let spec = &scale["spec"];
-    if !scale.is_object() || !(spec.is_null() || spec.is_object()) {
-        let message = "the object provided is unrecognized (must be of type Scale): not an object with a spec";
+/// Applies a Scale to the one field of the workload that it stands for, so that it conflicts with the other owners of that field.
+fn apply_scale<'w>(
+    target: &Target,
+    old: &Value,
+    mut sent: Value,
+    writer: FieldManager<'w>,
+    force: bool,
+) -> Result<Change<'w>, Status> {
+    let kind = &target.kind;
+    decode_scale(target, &mut sent, FieldValidation::Strict)?;
+    let mut config = json!({"apiVersion": kind.api_version(), "kind": kind.kind()});
+    if !sent["spec"]["replicas"].is_null() {
+        kind.apply_scale(&mut config, &sent)
+            .map_err(|errors| invalid_scale(target, &errors))?;
+    }
+    let mut applied = writer.apply(Some(&versions::in_version(kind, old)), &config, force)?;
+    sent["spec"] = scale_to_change(kind, &applied)?["spec"].take();
+    Ok(Change {
+        managed_fields: Some(applied["metadata"]["managedFields"].take()),
+        ..Change::to(sent)
+    })
+}
+
+/// Checks that a body is a Scale for this workload. Returns warnings about unknown fields: a misspelled `replicas` means zero.
+fn decode_scale(
+    target: &Target,
+    scale: &mut Value,
+    validation: FieldValidation,
+) -> Result<Vec<String>, Status> {
+    if !scale.is_object() {
+        let message = "the object provided is unrecognized (must be of type Scale): not an object";
         return Err(Status::bad_request(message));
     }
     let kind = scale["kind"].as_str().unwrap_or("Scale");
@@ -159,20 +224,18 @@ fn check_scale(target: &Target, scale: &Value) -> Result<(), Status> {
              (autoscaling/v1, Kind=Scale)"
         )));
     }
-    let meta = Meta::new(scale);
-    if !meta.name().is_empty() && meta.name() != target.name {
-        return Err(Status::bad_request(format!(
-            "the name of the object ({}) does not match the name on the URL ({})",
-            meta.name(),
-            target.name
-        )));
-    }
-    let replicas = &spec["replicas"];
-    if !replicas.is_null() && !replicas.is_i64() {
-        return Err(Status::bad_request(
-            "Scale in version \"v1\" cannot be handled as a Scale: json: cannot unmarshal into Go struct field \
-             ScaleSpec.spec.replicas of type int32",
-        ));
-    }
-    Ok(())
+    let malformed = |cause: String| {
+        Status::bad_request(format!(
+            "Scale in version \"v1\" cannot be handled as a Scale: {cause}"
+        ))
+    };
+    let checked = kontiki_scheme::scale::check(scale).map_err(|error| malformed(error.0))?;
+    let unknown = checked.unknown.iter();
+    let unknown = unknown.map(|path| format!("unknown field \"{path}\""));
+    let mut warnings = Vec::new();
+    report(unknown.collect(), validation, &mut warnings)
+        .map_err(|error| malformed(format!("strict decoding error: {error}")))?;
+    match_namespace(target, scale)?;
+    match_name(target, scale)?;
+    Ok(warnings)
 }

@@ -84,6 +84,26 @@ impl Transformer {
         }
     }
 
+    /// A `Scale` as a Table.
+    pub fn scale_table(&self, scale: &Value) -> Value {
+        let (columns, cells) = kontiki_scheme::scale::columns_and_cells(scale, self.now_unix_ms);
+        let metadata = &scale["metadata"];
+        let object = match self.include {
+            IncludeObject::None => Value::Null,
+            IncludeObject::Metadata => {
+                json!({"kind": "PartialObjectMetadata", "apiVersion": self.meta_version, "metadata": metadata})
+            }
+            IncludeObject::Object => scale.clone(),
+        };
+        json!({
+            "kind": "Table",
+            "apiVersion": self.meta_version,
+            "metadata": {"resourceVersion": metadata["resourceVersion"]},
+            "columnDefinitions": columns,
+            "rows": [{"cells": cells, "object": object}],
+        })
+    }
+
     /// Appends one item of a list.
     pub fn write_item(&self, object: &Object, out: &mut Vec<u8>) {
         let shown = convert_item(&self.kind, object);
