@@ -31,6 +31,7 @@ pub use authn::impersonation::Impersonation;
 pub use authn::service_accounts::{KeyError, TokenIssuer};
 pub use components::{Component, Components, NoComponents};
 pub use flow_control::{Classification, Seat};
+pub use nodes::leases::includes_node_leases;
 pub use nodes::tunnel::{
     Frame, LogOptions, LogRequest, LogStream, NoNodes, NodeLiveness, NodeRequest, NodeTunnel,
     PodPort, RemoteCommand, Tunnel, TunnelIo, channel,

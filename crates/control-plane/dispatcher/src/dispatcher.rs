@@ -1,7 +1,9 @@
 //! The dispatcher's public handle.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use kontiki_apiserver::{ApiServer, NodeLiveness};
@@ -99,5 +101,9 @@ impl NodeLiveness for Dispatcher {
         let last_ms = replica.heartbeats.last(node)?;
         let age_ms = replica.monotonic_ms().saturating_sub(last_ms);
         Some(replica.now_unix_ms().saturating_sub(age_ms))
+    }
+
+    fn heartbeats_of_leader(&self) -> BoxFuture<'_, Arc<HashMap<Arc<str>, u64>>> {
+        Box::pin(heartbeats::of_leader::read(&self.replica))
     }
 }

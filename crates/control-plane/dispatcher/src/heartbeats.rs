@@ -2,6 +2,8 @@
 //! second, as ages, so that clocks need not agree. Times are monotonic, so a change of the wall clock does not affect whether a
 //! node is considered alive.
 
+pub(crate) mod of_leader;
+
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -29,6 +31,7 @@ pub(crate) struct Heartbeats {
     last: RwLock<HashMap<Arc<str>, u64>>,
     /// Nodes that have sent a heartbeat to this replica since the last report.
     unreported: Mutex<HashSet<Arc<str>>>,
+    of_leader: of_leader::LeaderHeartbeats,
 }
 
 impl Heartbeats {
@@ -88,6 +91,7 @@ impl Heartbeats {
 pub(crate) fn start(replica: &Arc<ReplicaState>) {
     let handler = Handler(Arc::downgrade(replica));
     replica.peers.handle_calls(METHOD, Arc::new(handler));
+    of_leader::serve(replica);
     spawn(TaskKind::Housekeeping, report_loop(Arc::downgrade(replica)));
 }
 

@@ -412,6 +412,15 @@ async fn followers_report_heartbeats_to_the_leader() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn follower_reads_the_heartbeats_of_the_leader() {
+    let cluster = TestCluster::new();
+    let (leader, follower) = (cluster.replica(1), cluster.replica(2));
+    let (_agent, _) = Agent::start(&leader, "n1").await;
+    assert!(follower.heartbeats_of_leader().await.contains_key("n1"));
+    assert_eq!(follower.last_heartbeat_unix_ms("n1"), None);
+}
+
+#[tokio::test(start_paused = true)]
 async fn queued_node_counts_as_alive() {
     let cluster = TestCluster::new();
     let dispatcher = cluster.replica(1);

@@ -5,6 +5,9 @@
 
 mod io;
 
+use std::collections::HashMap;
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -149,6 +152,11 @@ pub trait NodeTunnel: Send + Sync + 'static {
 pub trait NodeLiveness: Send + Sync + 'static {
     /// The last heartbeat, in milliseconds since the epoch.
     fn last_heartbeat_unix_ms(&self, node: &str) -> Option<u64>;
+
+    /// The last heartbeats that the leader knows, which include those that other replicas have received. Empty on the leader.
+    fn heartbeats_of_leader(&self) -> BoxFuture<'_, Arc<HashMap<Arc<str>, u64>>> {
+        Box::pin(std::future::ready(Arc::default()))
+    }
 }
 
 /// No node is reachable: for tests and for a replica without a dispatcher.

@@ -28,7 +28,10 @@ impl ApiServer {
             ReadConsistency::Any => {}
             ReadConsistency::AtLeast(revision) => self.wait_revision(revision).await?,
         }
-        let object = self.find(target).or_else(|| self.node_lease(target));
+        let object = match self.find(target) {
+            None => self.node_lease(target).await,
+            stored => stored,
+        };
         let object = object.ok_or_else(|| not_found(target))?;
         match target.subresource {
             Some(Subresource::Scale) => Ok(ResponseObject::Rendered(

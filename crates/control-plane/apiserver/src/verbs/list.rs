@@ -48,7 +48,7 @@ impl ApiServer {
             return self.list_computed(target, options).await;
         }
         let page = self.list_unchecked(context, target, options).await?;
-        let page = self.with_node_leases(target, options, page)?;
+        let page = self.with_node_leases(target, options, page).await?;
         self.convert_page(&target.kind, page).await
     }
 

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use crate::authn::service_accounts::limit_key;
 use crate::errors::not_supported;
+use crate::nodes::leases::{self, LeaseWatch, includes_node_leases};
 use crate::request::consistency::ReadConsistency;
 use crate::request::selection::Selection;
 use crate::request::{Context, Target, WatchEvent, WatchOptions};
@@ -53,8 +54,16 @@ impl ApiServer {
         target: &Target,
         options: &WatchOptions,
     ) -> Result<WatchStream, Status> {
-        let started = self.begin(context, target, options).await?;
-        Ok(self.event_stream(&target.kind, started))
+        let mut started = self.begin(context, target, options).await?;
+        if !includes_node_leases(target) {
+            return Ok(self.event_stream(&target.kind, started));
+        }
+        let selection = Selection::for_watch(target, options)?;
+        let sends_initial = started.plan.initial.is_some();
+        let leases = LeaseWatch::new(self, target, selection, started.cursor, sends_initial);
+        started.plan.bookmarks = true;
+        started.plan.bookmark_interval = leases::POLL_INTERVAL;
+        Ok(leases.merge(self.event_stream(&target.kind, started), options.bookmarks))
     }
 
     /// Begins a watch that a gateway will continue. Returns the initial events, and the revision after which the gateway has to
@@ -167,6 +176,7 @@ pub(crate) struct Plan {
     pub(crate) initial: Option<Snapshot>,
     pub(crate) marks_initial_end: bool,
     pub(crate) bookmarks: bool,
+    bookmark_interval: Duration,
     pub(crate) timeout: Duration,
     /// Continues after the initial events.
     pub(crate) follows: bool,
@@ -183,6 +193,7 @@ impl Plan {
             initial: None,
             marks_initial_end: false,
             bookmarks: options.bookmarks,
+            bookmark_interval: BOOKMARK_INTERVAL,
             timeout,
             follows: true,
         }
@@ -216,7 +227,7 @@ fn stream(
         if !plan.follows {
             return;
         }
-        let next_bookmark = || end.min(Instant::now() + BOOKMARK_INTERVAL);
+        let next_bookmark = || end.min(Instant::now() + plan.bookmark_interval);
         if plan.bookmarks {
             timer.as_mut().reset(next_bookmark());
         }

@@ -12,10 +12,12 @@ mod eviction;
 mod list_verb;
 mod namespace_policies;
 mod node_authorization;
+mod node_leases;
 mod patch_verb;
 mod pods;
 mod quotas;
 mod rbac;
+mod scale;
 mod server_side_apply;
 mod service_account_admission;
 mod service_account_tokens;
@@ -23,6 +25,7 @@ mod services;
 mod update_verb;
 mod versions;
 mod watch_verb;
+mod zero_values;
 
 use kontiki_apiserver::testing::{admin, collection, create, object};
 use kontiki_apiserver::{

@@ -9,7 +9,9 @@ use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
 use kontiki_apiserver::watch::relay::GatewayContinuesWatch;
-use kontiki_apiserver::{Context, DeleteOptions, PatchType, ResponseObject, Target, WriteResponse};
+use kontiki_apiserver::{
+    Context, DeleteOptions, PatchType, ResponseObject, Target, WriteResponse, includes_node_leases,
+};
 use kontiki_base::limits::AUDIT_OBJECT_BYTES;
 use kontiki_base::status::Status;
 use kontiki_kinds::discovery::{group_version, subresource_kind, verbs};
@@ -135,6 +137,9 @@ fn check_method(method: &Method, resource: &Resource) -> Result<(), Status> {
         ],
         Some(Subresource::Binding | Subresource::Eviction | Subresource::Token) => &[Method::POST],
         None if resource.is_never_stored() => &[],
+        None if resource.target.kind.review().is_some() && !resource.is_collection() => {
+            return Err(path::resource_not_found());
+        }
         None if resource.target.kind.review().is_some() => &[Method::POST],
         None if resource.target.kind.is_virtual() => &[Method::GET],
         None if resource.is_all_namespaces() => &[Method::GET],
@@ -241,7 +246,8 @@ impl<'a> ResourceRequest<'a> {
             format: self.encoding.format,
             frame_cache: self.state.frame_cache.clone(),
         };
-        if self.takes_over {
+        // A gateway's ring has only stored objects.
+        if self.takes_over && !includes_node_leases(target) {
             let started = api.begin_watch(context, target, &options).await;
             return watch::serve_initial_events(started, encoder);
         }
@@ -364,6 +370,12 @@ impl<'a> ResourceRequest<'a> {
                     Bytes::from(transformed)
                 };
                 respond::json_bytes(code, bytes, self.encoding)
+            }
+            ResponseObject::Rendered(scale)
+                if self.transformer.transform == Transform::Table
+                    && self.target().subresource == Some(Subresource::Scale) =>
+            {
+                respond::value(code, &self.transformer.scale_table(scale), self.encoding)
             }
             ResponseObject::Rendered(json) if self.skips_transform(json) => {
                 respond::value(code, json, self.encoding)
