@@ -50,7 +50,7 @@ impl Controller for KubernetesService {
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         plan.requeue_after_ms(PERIOD_MS);
-        if !namespace_is_active(view, NAMESPACE) || view.settings.api_endpoints.is_empty() {
+        if !namespace_is_active(view, NAMESPACE) {
             return Ok(plan);
         }
         let digest = &view.settings.rotated_ca_digest;
@@ -60,6 +60,10 @@ impl Controller for KubernetesService {
                 value["metadata"]["annotations"][AUTHORITIES_ANNOTATION] = digest.as_str().into();
             }),
             Some(_) => {}
+        }
+        // Replicas that only listen on loopback have no address that Endpoints may contain.
+        if view.settings.api_endpoints.is_empty() {
+            return Ok(plan);
         }
         let desired = endpoints(view);
         match view.get::<Endpoints>(NAMESPACE, NAME)? {
