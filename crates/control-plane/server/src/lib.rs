@@ -408,6 +408,7 @@ fn manager_options(
                     0 => String::new(),
                     _ => kontiki_pki::bundle_digest(&root_ca_pem),
                 },
+                serves_api: true,
                 api_endpoints: directory::api_endpoints(&consensus, pod_listen),
                 root_ca_pem,
                 front_proxy_ca_pem: signers.front_proxy.cert_pem().to_owned(),

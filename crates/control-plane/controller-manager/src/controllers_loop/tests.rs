@@ -249,6 +249,7 @@ async fn ca_rotation_is_published_without_a_resync() {
     let backend = LocalStore::default();
     let shared = backend.clone();
     let settings = move || Settings {
+        serves_api: true,
         api_endpoints: vec![("192.0.2.1".into(), 6443)],
         rotated_ca_digest: match shared.store.snapshot().count(CONFIGURATION) {
             0 => String::new(),

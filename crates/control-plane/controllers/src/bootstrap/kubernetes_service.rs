@@ -50,7 +50,7 @@ impl Controller for KubernetesService {
     fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         plan.requeue_after_ms(PERIOD_MS);
-        if !namespace_is_active(view, NAMESPACE) {
+        if !namespace_is_active(view, NAMESPACE) || !view.settings.serves_api {
             return Ok(plan);
         }
         let digest = &view.settings.rotated_ca_digest;

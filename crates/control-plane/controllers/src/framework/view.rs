@@ -23,6 +23,8 @@ pub struct Settings {
     pub service_cidr: ClusterNetwork,
     /// The prefix length of each node's IPv4 pod CIDR.
     pub node_mask: u8,
+    /// Whether there is an API server at all. Simulations have none.
+    pub serves_api: bool,
     /// Where the replicas serve the API: address and port, sorted.
     pub api_endpoints: Vec<(String, u16)>,
     /// The API's CA, for `kube-root-ca.crt`; empty to publish none.
@@ -41,6 +43,7 @@ impl Default for Settings {
             cluster_cidr: ClusterNetwork::DEFAULT_PODS,
             service_cidr: ClusterNetwork::DEFAULT_SERVICES,
             node_mask: 24,
+            serves_api: false,
             api_endpoints: Vec::new(),
             root_ca_pem: String::new(),
             rotated_ca_digest: String::new(),
