@@ -181,7 +181,7 @@ pub(crate) fn match_name(target: &Target, object: &mut Value) -> Result<(), Stat
     Ok(())
 }
 
-/// The result of an update or a patch must have the name in the URL.
+/// The result of a patch must have the name in the URL.
 pub(crate) fn require_name(target: &Target, object: &mut Value) -> Result<(), Status> {
     if Meta::new(object).name().is_empty() {
         return Err(Status::bad_request(format!(

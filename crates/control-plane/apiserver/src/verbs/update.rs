@@ -15,7 +15,7 @@ use crate::admission::{self, Effects, Request};
 use crate::authz::content::Operation;
 use crate::errors::{MODIFIED, conflict};
 use crate::request::body::Body;
-use crate::request::decode::{decode, match_namespace, recheck, require_name};
+use crate::request::decode::{decode, match_name, match_namespace, recheck};
 use crate::request::{Context, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
@@ -40,7 +40,7 @@ impl ApiServer {
         self.check_item_count(target, &target.kind, &body.value)?;
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
-        require_name(target, &mut object)?;
+        match_name(target, &mut object)?;
         self.apply_defaults(target, &target.kind, &mut object)?;
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         self.catch_up(Meta::new(&object).resource_version()).await;

@@ -52,6 +52,7 @@ async fn watch_shows_renewals_that_cost_no_write() {
 
     create_empty(&server, "nodes", "", "b").await;
     assert_eq!(next(&mut events).await, "+b 20");
+    create_empty(&server, "namespaces", "", "kube-node-lease").await;
     create_empty(&server, LEASES, "kube-node-lease", "b").await;
     assert_eq!(next(&mut events).await, "+b stored");
     remove(&server, "nodes", "", "a").await;

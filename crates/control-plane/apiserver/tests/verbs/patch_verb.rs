@@ -99,7 +99,7 @@ async fn patched_objects_are_validated_again() {
         let whole = json!([{"op": "replace", "path": "", "value": nothing}]);
         for target in [web.clone(), web.clone().with(Subresource::Status)] {
             let status = patch(&server, &target, Json, whole.clone()).await;
-            assert_eq!(status.unwrap_err().reason, Reason::BadRequest, "{nothing}");
+            assert_eq!(status.unwrap_err().reason, Reason::Invalid, "{nothing}");
         }
     }
 }
