@@ -247,24 +247,6 @@ static ATOMIC_STRUCTS: &[&str] = &[
     "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector",
 ];
 
-/// Structs that Go stores by value and which every new object contains, in addition to its `metadata`, `spec` and `status`.
-const BY_VALUE: &[(&str, &str)] = &[
-    ("io.k8s.api.apps.v1.DaemonSetSpec", "template"),
-    ("io.k8s.api.apps.v1.DaemonSetSpec", "updateStrategy"),
-    ("io.k8s.api.apps.v1.DeploymentSpec", "strategy"),
-    ("io.k8s.api.apps.v1.DeploymentSpec", "template"),
-    ("io.k8s.api.apps.v1.ReplicaSetSpec", "template"),
-    ("io.k8s.api.apps.v1.StatefulSetSpec", "template"),
-    ("io.k8s.api.apps.v1.StatefulSetSpec", "updateStrategy"),
-    ("io.k8s.api.batch.v1.CronJobSpec", "jobTemplate"),
-    ("io.k8s.api.batch.v1.JobSpec", "template"),
-    ("io.k8s.api.core.v1.Event", "involvedObject"),
-    ("io.k8s.api.core.v1.Event", "source"),
-    ("io.k8s.api.core.v1.PersistentVolumeClaimSpec", "resources"),
-    ("io.k8s.api.core.v1.PodTemplate", "template"),
-    ("io.k8s.api.networking.v1.NetworkPolicySpec", "podSelector"),
-];
-
 /// Fields that Go always writes, although the OpenAPI schema calls them optional.
 #[rustfmt::skip]
 const ALWAYS_WRITTEN: &[(&str, &[&str])] = &[
@@ -277,11 +259,6 @@ const ALWAYS_WRITTEN: &[(&str, &[&str])] = &[
 pub(super) fn is_always_written(definition: &str, field: &str) -> bool {
     let mut rows = ALWAYS_WRITTEN.iter();
     rows.any(|(name, fields)| *name == definition && fields.contains(&field))
-}
-
-/// Whether a field is a struct that Go holds by value.
-pub(super) fn is_by_value(definition: &str, field: &str) -> bool {
-    matches!(field, "metadata" | "spec" | "status") || BY_VALUE.contains(&(definition, field))
 }
 
 /// The rule of a field of a definition such as `io.k8s.api.core.v1.PodSpec`.

@@ -142,7 +142,9 @@ impl ApiServer {
                 _quota_lock: None,
             });
         }
-        check_identity(target, old, &new)?;
+        if change.is_uid_precondition {
+            check_identity(target, old, &new)?;
+        }
         let sent = Meta::new(&new).resource_version();
         if !sent.is_empty() && sent != Meta::new(old).resource_version() {
             return Err(conflict(kind, &target.name, MODIFIED));
@@ -157,7 +159,11 @@ impl ApiServer {
             options: Some(options.into()),
         };
         if target.subresource == Some(Subresource::Scale) {
-            return self.admit_scale(&request, old, new, change.writer).await;
+            let admitted =
+                self.admit_scale(&request, old, new, change.writer, change.managed_fields);
+            let mut admitted = admitted.await?;
+            admitted.warnings.append(&mut warnings);
+            return Ok(admitted);
         }
         let part = target.subresource.filter(|part| is_part_of_spec(*part));
         if let Some(part) = part {
