@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::limits::REQUEST_BYTES;
-use serde_json::{Value, json};
+use kontiki_yaml::Limits;
+use serde_json::json;
 use sha2::{Digest as _, Sha256};
 
 use crate::node::NodeInfo;
@@ -22,9 +23,12 @@ const HASH: &str = "kubernetes.io/config.hash";
 enum Error {
     #[error(transparent)]
     Read(#[from] std::io::Error),
-    /// Only the first line is shown, because the others quote the manifest.
-    #[error("{}", .0.to_string().lines().next().unwrap_or_default())]
-    Yaml(#[from] serde_saphyr::Error),
+    #[error(transparent)]
+    Yaml(#[from] kontiki_yaml::Error),
+    #[error("the file is larger than {REQUEST_BYTES} bytes")]
+    TooLarge,
+    #[error("the file has several documents; put each pod into a file of its own")]
+    SeveralDocuments,
     #[error("expected apiVersion v1 and kind Pod")]
     NotAPod,
     /// Holds the API server's validation message.
@@ -68,15 +72,21 @@ pub(super) fn read(
 }
 
 fn read_one(node: &NodeInfo, path: &Path) -> Result<Pod, Error> {
-    let mut text = String::new();
-    let mut file = fs::File::open(path)?.take(REQUEST_BYTES as u64);
-    file.read_to_string(&mut text)?;
-    pod(&node.name, &path.to_string_lossy(), &text)
+    let mut text = Vec::new();
+    let mut file = fs::File::open(path)?.take(REQUEST_BYTES as u64 + 1);
+    if file.read_to_end(&mut text)? > REQUEST_BYTES {
+        return Err(Error::TooLarge);
+    }
+    pod(&node.name, &path.to_string_lossy(), text)
 }
 
 /// Completes a manifest like upstream: the pod is named after its node, and its uid is a hash of its content.
-fn pod(node_name: &str, path: &str, text: &str) -> Result<Pod, Error> {
-    let mut value: Value = serde_saphyr::from_str(text)?;
+fn pod(node_name: &str, path: &str, text: impl AsRef<[u8]>) -> Result<Pod, Error> {
+    let document = kontiki_yaml::first_document(text.as_ref(), Limits::REQUEST)?;
+    if document.has_ignored_rest {
+        return Err(Error::SeveralDocuments);
+    }
+    let mut value = document.value;
     if value["kind"] != "Pod" || value["apiVersion"] != "v1" {
         return Err(Error::NotAPod);
     }
@@ -134,9 +144,18 @@ mod tests {
     }
 
     #[test]
+    fn mode_is_octal_and_a_trailing_separator_is_ignored() {
+        let text =
+            format!("{WEB}  volumes: [{{name: v, downwardAPI: {{defaultMode: 0400}}}}]\n---\n");
+        let web = json!(pod("n1", "p", text).unwrap());
+        assert_eq!(web["spec"]["volumes"][0]["downwardAPI"]["defaultMode"], 256);
+    }
+
+    #[test]
     fn invalid_manifests_are_rejected() {
         for (text, reason) in [
             ("a: [", "line"),
+            ("a: 1\n---\nb: 2\n", "several documents"),
             ("apiVersion: v1\nkind: Secret\n", "kind"),
             (
                 "apiVersion: v1\nkind: Pod\nmetadata: {name: web}\nspec: {containers: []}\n",
