@@ -105,6 +105,11 @@ impl ObjectClient {
         Ok(())
     }
 
+    /// All resources that the server has, in order of preference.
+    pub fn resources(&self) -> &[Resource] {
+        &self.resources
+    }
+
     /// Finds a resource by any name that kubectl accepts.
     pub fn resource_named(&self, word: &str) -> Result<Resource> {
         self.resources
@@ -129,6 +134,12 @@ impl ObjectClient {
     pub async fn send(&self, method: &str, path: &str, body: Option<&Value>) -> Result<Response> {
         let body = body.map_or_else(Bytes::new, |body| Bytes::from(body.to_string()));
         self.api.request(method, path, &[], body).await
+    }
+
+    /// Sends a patch of the given media type.
+    pub async fn patch(&self, path: &str, type_: &'static str, patch: &Value) -> Result<Response> {
+        let (headers, body) = ([(CONTENT_TYPE, type_)], Bytes::from(patch.to_string()));
+        self.api.request("PATCH", path, &headers, body).await
     }
 
     /// Visits all objects of a collection.

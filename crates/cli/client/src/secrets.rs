@@ -69,7 +69,8 @@ pub fn mask_error<T>(result: Result<T>, object: &Value) -> Result<T> {
     })
 }
 
-fn mask_text(text: String, secret: &Value) -> String {
+/// Hides the values of a Secret in a message about it.
+pub fn mask_text(text: String, secret: &Value) -> String {
     let mut values = Vec::new();
     for (field, value) in secret.as_object().into_iter().flatten() {
         match value {
