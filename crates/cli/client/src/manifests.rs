@@ -1,100 +1,98 @@
 //! Reads manifests like `kubectl apply -f`, and the state that a plan was based on.
 
-use std::io::Read as _;
-use std::path::{Path, PathBuf};
+mod files;
+mod kustomize;
 
 use anyhow::{Context, Result, bail};
-use kontiki_io::files;
+pub use files::{ManifestArgs, list_folder};
+use kontiki_yaml::Limits;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
-use crate::objects::ObjectClient;
+use crate::json::text;
 
 /// Metadata that the server maintains, and which is not part of the state that a plan is based on.
 const SERVER_METADATA: [&str; 3] = ["resourceVersion", "managedFields", "generation"];
 
-/// Reads all objects from files, directories, and standard input (`-`).
-pub fn read(paths: &[PathBuf]) -> Result<Vec<Value>> {
-    let mut objects = Vec::new();
-    for path in paths {
-        if path == Path::new("-") {
-            let mut text = String::new();
-            std::io::stdin()
-                .read_to_string(&mut text)
-                .context("cannot read standard input")?;
-            parse(&text, "standard input", &mut objects)?;
-            continue;
-        }
-        for path in expand(path)? {
-            let name = path.display().to_string();
-            parse(&files::read(&path)?, &name, &mut objects)?;
-        }
-    }
-    if objects.is_empty() {
-        bail!("no objects found; specify a manifest with -f");
-    }
-    Ok(objects)
+/// The objects of some files, in their order.
+#[derive(Debug, Default)]
+pub struct Manifests {
+    pub objects: Vec<Value>,
+    /// What in the files has no effect.
+    pub warnings: Vec<String>,
 }
 
-fn expand(path: &Path) -> Result<Vec<PathBuf>> {
-    if path.is_dir() {
-        list_folder(path)
-    } else {
-        Ok(vec![path.to_owned()])
+impl Manifests {
+    /// Adds the objects of a YAML or JSON text. `name` is used in messages.
+    pub fn parse(&mut self, bytes: &[u8], name: &str, limits: Limits) -> Result<()> {
+        let documents = kontiki_yaml::documents(bytes, limits);
+        for document in documents.with_context(|| format!("failed to parse {name}"))? {
+            let place = format!("{name}, line {}", document.line);
+            for duplicate in document.duplicates.iter().filter(|it| !it.is_merged) {
+                self.warnings.push(format!(
+                    "{name}, line {}: the key {} is repeated, and only its last value counts",
+                    duplicate.line, duplicate.key
+                ));
+            }
+            if document.has_ignored_rest {
+                self.warnings.push(format!(
+                    "{place}: the text after the end of this document is ignored; begin each document with a line `---`"
+                ));
+            }
+            if !document.value.is_null() {
+                self.add(document.value).context(place)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds an object, or the items of a List. The parser limits how deeply Lists can be nested.
+    fn add(&mut self, mut document: Value) -> Result<()> {
+        check_type(&document)?;
+        let api_version = document["apiVersion"].clone();
+        let item_kind = text(&document["kind"])
+            .strip_suffix("List")
+            .map(str::to_owned);
+        let (item_kind, items) = match (item_kind, document.get_mut("items")) {
+            (Some(_), Some(Value::Null)) => return Ok(()),
+            (Some(kind), Some(Value::Array(items))) => (kind, std::mem::take(items)),
+            _ => {
+                self.objects.push(document);
+                return Ok(());
+            }
+        };
+        for (mut item, number) in items.into_iter().zip(1..) {
+            // The items of a typed list, such as a SecretList, leave out their kind.
+            if let Some(fields) = item.as_object_mut().filter(|_| !item_kind.is_empty()) {
+                fields.entry("kind").or_insert(item_kind.as_str().into());
+                fields.entry("apiVersion").or_insert(api_version.clone());
+            }
+            self.add(item).with_context(|| format!("item {number}"))?;
+        }
+        Ok(())
     }
 }
 
-/// The manifest files of a directory, sorted by name.
-pub fn list_folder(path: &Path) -> Result<Vec<PathBuf>> {
-    let entries = std::fs::read_dir(path);
-    let entries = entries.with_context(|| format!("cannot read {}", path.display()))?;
-    let mut found = Vec::new();
-    for entry in entries {
-        let path = entry?.path();
-        let extension = path.extension().and_then(|it| it.to_str());
-        if matches!(extension, Some("yaml" | "yml" | "json")) {
-            found.push(path);
-        }
+/// Checks that a document says what it is, and recognizes files that are meant for another command.
+fn check_type(document: &Value) -> Result<()> {
+    if !document.is_object() {
+        bail!("expected an object with apiVersion and kind");
     }
-    found.sort();
-    Ok(found)
-}
-
-/// Appends the objects in a multi-document YAML text. `name` is used in errors.
-pub fn parse(text: &str, name: &str, objects: &mut Vec<Value>) -> Result<()> {
-    let documents: Vec<Value> = serde_saphyr::from_multiple(text)
-        .map_err(files::yaml_error)
-        .with_context(|| format!("failed to parse {name} as YAML"))?;
-    documents
-        .into_iter()
-        .try_for_each(|document| collect(document, name, objects))
-}
-
-/// Adds an object, or the items of a List. The parser limits how deeply Lists can be nested.
-pub fn collect(mut document: Value, name: &str, objects: &mut Vec<Value>) -> Result<()> {
-    let kind = document["kind"].as_str().unwrap_or_default().to_owned();
-    let Some(item_kind) = kind
-        .strip_suffix("List")
-        .filter(|_| document["items"].is_array())
-    else {
-        if kind.is_empty() || !document["apiVersion"].is_string() {
-            bail!(
-                "{name} contains a document without apiVersion and kind; for a Compose file, use `kontiki compose up`"
-            );
+    match (text(&document["apiVersion"]), text(&document["kind"])) {
+        (version, _) if version.starts_with("kustomize.config.k8s.io/") => {
+            bail!("this is a kustomization; pass its directory to `kontiki apply -k`")
         }
-        objects.push(document);
-        return Ok(());
-    };
-    let api_version = document["apiVersion"].clone();
-    for item in document["items"].as_array_mut().into_iter().flatten() {
-        // The items of a typed list, such as a SecretList, leave out their kind.
-        if let Some(fields) = item.as_object_mut().filter(|_| !item_kind.is_empty()) {
-            fields.entry("kind").or_insert(item_kind.into());
-            fields.entry("apiVersion").or_insert(api_version.clone());
+        ("", "") if document.get("services").is_some() => {
+            bail!("apiVersion and kind are missing; for a Compose file, use `kontiki compose up`")
         }
-        collect(item.take(), name, objects)?;
+        ("", "") if document.get("resources").is_some_and(Value::is_array) => {
+            bail!("apiVersion and kind are missing; for a kustomization, use `kontiki apply -k`")
+        }
+        ("", "") => bail!("apiVersion and kind are missing"),
+        ("", _) => bail!("apiVersion is missing"),
+        (_, "") => bail!("kind is missing"),
+        _ => Ok(()),
     }
-    Ok(())
 }
 
 /// An object without its status and the metadata that the server maintains.
@@ -124,28 +122,6 @@ impl Index {
     pub fn text(self) -> String {
         hex::encode(&self.0.finalize()[..6])
     }
-
-    /// The state of the cluster with respect to `manifests`, and the existing object for each.
-    pub async fn compute(
-        objects: &ObjectClient,
-        manifests: &[Value],
-        namespace: &str,
-    ) -> Result<(String, Vec<Option<Value>>)> {
-        let (mut index, mut found) = (Self::default(), Vec::new());
-        for manifest in manifests {
-            // An object of an unknown kind cannot exist yet.
-            let current = match objects.path_of(manifest, namespace) {
-                Ok(path) => {
-                    let current = objects.get(&path).await?;
-                    index.add(&path, current.as_ref());
-                    current
-                }
-                Err(_) => None,
-            };
-            found.push(current);
-        }
-        Ok((index.text(), found))
-    }
 }
 
 #[cfg(test)]
@@ -160,25 +136,52 @@ mod tests {
         index.text()
     }
 
-    #[test]
-    fn parses_documents_and_lists_and_rejects_others() {
-        let mut objects = Vec::new();
-        let text = "apiVersion: v1\nkind: Pod\n---\n---\napiVersion: v1\nkind: List\nitems:\n\
-                    - {apiVersion: v1, kind: Secret}\n";
-        parse(text, "f", &mut objects).unwrap();
-        let kinds: Vec<&Value> = objects.iter().map(|object| &object["kind"]).collect();
-        assert_eq!(kinds, ["Pod", "Secret"]);
-        let error = parse("a: b", "f", &mut objects).unwrap_err();
-        assert!(error.to_string().starts_with("f contains"), "{error}");
+    fn parse(text: &str) -> Result<Manifests> {
+        let mut manifests = Manifests::default();
+        manifests.parse(text.as_bytes(), "f", Limits::FILE)?;
+        Ok(manifests)
     }
 
     #[test]
     fn items_of_nested_and_typed_lists_have_their_kind() {
         let list = json!({"apiVersion": "v1", "kind": "SecretList", "items": [{}]});
-        let list = json!({"apiVersion": "v1", "kind": "List", "items": [list]});
-        let mut objects = Vec::new();
-        parse(&list.to_string(), "f", &mut objects).unwrap();
+        let empty = json!({"apiVersion": "v1", "kind": "List", "items": null});
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": [list, empty]});
+        let objects = parse(&list.to_string()).unwrap().objects;
         assert_eq!(objects, [json!({"apiVersion": "v1", "kind": "Secret"})]);
+    }
+
+    #[test]
+    fn document_that_is_no_object_is_named_by_its_line() {
+        for (text, expected) in [
+            ("kind: Pod", "apiVersion is missing"),
+            ("- a", "expected an object"),
+            ("services: {}", "kontiki compose up"),
+            ("resources: [a.yaml]", "apply -k"),
+            (
+                "{apiVersion: v1, kind: List, items: [{}]}",
+                "item 1: apiVersion and kind",
+            ),
+        ] {
+            let error = parse(&format!("apiVersion: v1\nkind: Pod\n---\n{text}")).unwrap_err();
+            let error = format!("{error:#}");
+            assert!(
+                error.starts_with("f, line 4: ") && error.contains(expected),
+                "{error}"
+            );
+        }
+    }
+
+    #[test]
+    fn text_without_effect_gets_a_warning() {
+        let text = "apiVersion: v1\nkind: A\nkind: B\nc: {<<: {d: 1}, d: 2}\n...\nkind: C\n";
+        let Manifests { objects, warnings } = parse(text).unwrap();
+        assert_eq!(
+            objects,
+            [json!({"apiVersion": "v1", "kind": "B", "c": {"d": 2}})]
+        );
+        assert_eq!(warnings.len(), 2, "{warnings:?}");
+        assert!(warnings[0].starts_with("f, line 3: the key \"kind\""));
     }
 
     #[test]

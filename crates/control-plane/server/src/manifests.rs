@@ -5,7 +5,7 @@
 //! somebody writes a file or starts a replica. If two folders contain the same object, the last one applied wins, so the
 //! documentation recommends using only one replica's folder.
 //!
-//! Objects go through the API like those of `kontiki apply`, so they are validated and audited. Deleting a file deletes no
+//! Objects go through the API by server-side apply, so they are validated and audited. Deleting a file deletes no
 //! objects: they may be in use, and the file may only have moved.
 
 use std::collections::BTreeMap;
@@ -17,7 +17,7 @@ use anyhow::Result;
 use kontiki_apimachinery::time;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_client::manifests;
+use kontiki_client::manifests::{self, Manifests};
 use kontiki_client::objects::ObjectClient;
 use kontiki_io::files;
 use kontiki_replication::Leadership;
@@ -99,8 +99,9 @@ impl Attempts {
 
 /// Applies the objects of a file in order, and stops at the first error.
 async fn apply(kubeconfig: &KubeconfigArgs, path: &Path) -> Result<()> {
-    let mut found = Vec::new();
-    manifests::parse(&files::read(path)?, &path.display().to_string(), &mut found)?;
+    let mut file = Manifests::default();
+    file.read_file(path)?;
+    let found = file.objects;
     let mut objects = ObjectClient::connect(kubeconfig).await?;
     objects.manager = MANAGER;
     for manifest in &found {
@@ -109,6 +110,9 @@ async fn apply(kubeconfig: &KubeconfigArgs, path: &Path) -> Result<()> {
             objects.refresh_discovery().await?;
         }
         objects.apply(manifest, &objects.namespace).await?;
+    }
+    for warning in file.warnings {
+        tracing::warn!("{warning}");
     }
     tracing::info!(file = %path.display(), n_objects = found.len(), "manifest applied");
     Ok(())
