@@ -1,84 +1,145 @@
-//! Server-side apply of manifests, optionally only if the cluster is still in the state that a plan was based on.
+//! Applies manifests as `kubectl apply` does, optionally only if the cluster is still in the state that a plan was based on.
+//!
+//! A new object is created. An existing one gets a patch with what the file says, which also removes what the file said when it
+//! was last applied and no longer says. That record is kubectl's annotation, so both tools can take turns. A plan sends the same
+//! requests as dry runs.
 
-use anyhow::{Context, Result, bail};
+pub(crate) mod last_applied;
+pub(crate) mod messages;
+pub(crate) mod request;
+pub(crate) mod target;
+mod three_way;
+
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
-use kontiki_client::json::text;
 use kontiki_client::manifests::{Index, planned};
 use kontiki_client::objects::ObjectClient;
-use kontiki_client::secrets;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-/// Attempts per object of a plan, where concurrent status updates cause conflicts.
+use self::request::{Answer, Request};
+use self::target::Target;
+
+/// Attempts per object, where concurrent writes cause conflicts.
 const MAX_ATTEMPTS: usize = 20;
+/// How often one apply waits for the kinds that it has defined to be served: ten seconds in all.
+const MAX_POLLS: usize = 100;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Applies the objects in order, up to the first error, and reports the name and the outcome of each. With the index of a plan,
-/// nothing is applied if the objects have changed since.
+/// What happened to one object.
+pub struct Applied {
+    /// Such as `deployments/web`.
+    pub name: String,
+    /// `created`, `configured` or `unchanged`, or why the object was rejected.
+    pub outcome: Result<&'static str>,
+    pub warnings: Vec<String>,
+}
+
+/// Applies the objects in order and reports each. A rejected object does not stop the others; a server that does not answer does.
+/// With the index of a plan, nothing is applied if the objects or the manifests have changed since.
 pub async fn apply(
-    objects: &mut ObjectClient,
+    objects: &ObjectClient,
     manifests: &[Value],
     namespace: &str,
     plan_index: Option<&str>,
-    mut report: impl FnMut(&str, &str),
+    mut report: impl FnMut(Applied),
 ) -> Result<()> {
-    let mut planned_state = vec![None; manifests.len()];
+    let targets = target::resolve(objects, manifests, namespace);
+    let mut planned_states = vec![None; targets.len()];
     if let Some(expected) = plan_index {
-        let (index, found) = Index::compute(objects, manifests, namespace).await?;
-        if index != expected {
+        let mut index = Index::default();
+        for (target, state) in targets.iter().zip(&mut planned_states) {
+            let current = target.read(objects).await?;
+            target.add_to(&mut index, current.as_ref());
+            *state = Some(current);
+        }
+        if index.text() != expected {
             let message = format!(
-                "the objects have changed since plan {expected}, so nothing was applied; run `kontiki plan` again"
+                "the objects or their files have changed since plan {expected}, so nothing was applied; run `kontiki plan` again"
             );
             return Err(with_reason(Reason::Conflict, message));
         }
-        planned_state = found.into_iter().map(Some).collect();
     }
-    for (manifest, planned_state) in manifests.iter().zip(planned_state) {
-        if objects.resource_of(manifest).is_err() {
-            // An earlier manifest may have defined the kind.
-            objects.refresh_discovery().await?;
-        }
-        let resource = objects.resource_of(manifest)?;
-        let path = objects.path_of(manifest, namespace)?;
-        let outcome = apply_one(objects, manifest, &path, planned_state).await;
-        let name = format!(
-            "{}/{}",
-            resource.plural,
-            text(&manifest["metadata"]["name"])
-        );
-        report(&name, outcome.with_context(|| name.clone())?);
+    let mut applier = Applier {
+        objects,
+        n_polls: 0,
+    };
+    for (target, planned_state) in targets.iter().zip(planned_states) {
+        report(applier.apply(target, planned_state).await?);
     }
     Ok(())
 }
 
-/// Applies one object. If `planned_state` is set, the stored object must still match it.
-async fn apply_one(
-    objects: &ObjectClient,
-    manifest: &Value,
-    path: &str,
-    planned_state: Option<Option<Value>>,
-) -> Result<&'static str> {
-    for _ in 0..MAX_ATTEMPTS {
-        let current = objects.get(path).await?;
-        let mut manifest = manifest.clone();
-        if let Some(planned_state) = &planned_state {
-            if current.as_ref().map(planned) != planned_state.as_ref().map(planned) {
-                bail!("the object has changed since the plan; run `kontiki plan` again");
+struct Applier<'a> {
+    objects: &'a ObjectClient,
+    n_polls: usize,
+}
+
+impl Applier<'_> {
+    /// If `planned_state` is set, the stored object must still match it.
+    async fn apply(
+        &mut self,
+        target: &Target,
+        planned_state: Option<Option<Value>>,
+    ) -> Result<Applied> {
+        let applied = |outcome, warnings: Vec<String>| Applied {
+            name: target.short_name(),
+            outcome,
+            warnings: [target.warnings.clone(), warnings].concat(),
+        };
+        let failed = |error| Ok(applied(Err(error), Vec::new()));
+        let endpoint = match &target.endpoint {
+            Ok(endpoint) => endpoint,
+            Err(error) => return failed(anyhow!(error.clone())),
+        };
+        let mut n_attempts = 0;
+        while n_attempts < MAX_ATTEMPTS {
+            let response = self.objects.send("GET", &endpoint.object, None).await?;
+            let current = match response.json() {
+                Ok(current) => Some(current),
+                Err(_) if response.code == 404 => None,
+                Err(error) => return failed(error),
+            };
+            let mut request = Request::new(&target.manifest, current.as_ref());
+            // The plan has read an object in a new version of its kind through another version.
+            if let Some(planned_state) = planned_state.as_ref().filter(|_| endpoint.is_served) {
+                if current.as_ref().map(planned) != planned_state.as_ref().map(planned) {
+                    return failed(anyhow!(
+                        "the object has changed since the plan; run `kontiki plan` again"
+                    ));
+                }
+                request.require_current_version();
             }
-            if let Some(current) = &current {
-                let version = &current["metadata"]["resourceVersion"];
-                manifest["metadata"]["resourceVersion"] = json!(version);
+            let Answer { result, warnings } = request.send(self.objects, endpoint, false).await?;
+            match result {
+                Ok(new) => return Ok(applied(Ok(outcome(current.as_ref(), &new)), warnings)),
+                Err(it) if it.code == 404 && !endpoint.is_served && self.n_polls < MAX_POLLS => {
+                    self.n_polls += 1;
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+                Err(it) if it.code == 409 && !request.is_outdated() => n_attempts += 1,
+                Err(it) => return Ok(applied(Err(it.into()), warnings)),
             }
         }
-        let response = objects.apply_at(path, &manifest, "").await?;
-        if response.code == 409 && planned_state.is_some() {
-            continue; // A concurrent write, which may only have changed the status.
-        }
-        let applied = secrets::mask_error(response.json(), &manifest)?;
-        return Ok(match current {
-            None => "created",
-            Some(current) if planned(&current) == planned(&applied) => "unchanged",
-            Some(_) => "configured",
-        });
+        failed(anyhow!(
+            "the object kept changing during {MAX_ATTEMPTS} attempts to apply it"
+        ))
     }
-    bail!("the object kept changing during {MAX_ATTEMPTS} attempts to apply it")
+}
+
+fn outcome(old: Option<&Value>, new: &Value) -> &'static str {
+    match old {
+        None => "created",
+        Some(old) if content(old) == content(new) => "unchanged",
+        Some(_) => "configured",
+    }
+}
+
+/// What counts when two versions of an object are compared: not the status, the server's bookkeeping or the last applied record.
+pub(crate) fn content(object: &Value) -> Value {
+    let mut content = planned(object);
+    last_applied::remove(&mut content);
+    content
 }

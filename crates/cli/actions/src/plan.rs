@@ -2,11 +2,13 @@
 //! refuse. It changes nothing.
 //!
 //! ```text
-//! manifests ─▶ server-side dry run ─▶ differences ─▶ new pods ─▶ quotas ─▶ scheduler
+//! manifests ─▶ dry run of each request of an apply ─▶ differences ─▶ new pods ─▶ quotas ─▶ scheduler
 //! ```
 
 mod changes;
+mod earlier;
 mod forecast;
+mod lines;
 mod pods;
 
 use anyhow::Result;
@@ -14,7 +16,14 @@ pub use changes::{Action, Change};
 pub use forecast::{Forecast, Placement};
 use kontiki_client::manifests::Index;
 use kontiki_client::objects::ObjectClient;
+pub use lines::line_diff;
 use serde_json::{Value, json};
+
+use self::earlier::Earlier;
+use crate::apply::target;
+
+/// Attempts to plan an object that others keep writing.
+const MAX_ATTEMPTS: usize = 5;
 
 /// The changes to objects. [`Forecast`] adds their effect on pods.
 pub struct Plan {
@@ -26,11 +35,19 @@ pub struct Plan {
 impl Plan {
     /// `namespace` is for objects that do not specify one.
     pub async fn new(objects: &ObjectClient, manifests: &[Value], namespace: &str) -> Result<Self> {
-        let (index, current) = Index::compute(objects, manifests, namespace).await?;
-        let mut changes = Vec::new();
-        for (manifest, current) in manifests.iter().zip(current) {
-            changes.push(Change::plan(objects, manifest, current, namespace).await?);
+        let (mut index, mut changes) = (Index::default(), Vec::new());
+        for target in target::resolve(objects, manifests, namespace) {
+            let mut change = Change::plan(objects, &target, Earlier(&changes)).await?;
+            for _ in 1..MAX_ATTEMPTS {
+                if !change.is_overtaken() {
+                    break;
+                }
+                change = Change::plan(objects, &target, Earlier(&changes)).await?;
+            }
+            target.add_to(&mut index, change.old.as_ref());
+            changes.push(change);
         }
+        let index = index.text();
         Ok(Self { index, changes })
     }
 

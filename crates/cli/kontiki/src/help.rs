@@ -113,6 +113,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "create or update the objects in a file",
     ),
     ("apply -f manifests/ -n shop", "the same for a directory"),
+    ("apply -k overlays/prod", "the same for a kustomization"),
     ("compose up --wait", "run compose.yaml"),
     ("compose convert", "print it as Kubernetes objects"),
     ("image load web:v1", "copy a local image to all nodes"),

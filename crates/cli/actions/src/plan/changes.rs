@@ -2,14 +2,23 @@
 //! validation.
 
 use anyhow::Result;
-use kontiki_base::resources::ResourceId;
+use kontiki_base::resources::{ResourceId, SERVICES};
+use kontiki_base::status::Reason;
 use kontiki_client::diff::{Difference, between};
-use kontiki_client::json::text;
-use kontiki_client::manifests::planned;
+use kontiki_client::error::with_reason;
+use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
 use serde_json::{Value, json};
 
+use super::earlier::{Earlier, Verdict};
+use super::lines::line_diff;
+use crate::apply::content;
+use crate::apply::request::{Request, remove_nulls};
+use crate::apply::target::Target;
+
+/// Shown for a value that a dry run only pretends to allocate.
+const ALLOCATED: &str = "(chosen by the server)";
 /// Metadata fields that are omitted from the diff of a new object.
 const IDENTITY_FIELDS: [&str; 4] = ["name", "namespace", "uid", "creationTimestamp"];
 
@@ -26,98 +35,98 @@ pub enum Action {
 pub struct Change {
     /// Kind and name, such as `Deployment default/web`.
     pub title: String,
-    /// Empty if the cluster does not know the kind yet.
+    /// Empty if the manifest names no kind of the cluster, or no object.
     pub resource: ResourceId,
     pub action: Action,
     pub differences: Vec<Difference>,
     pub old: Option<Value>,
     pub new: Value,
-    /// Whether the server has validated it in a dry run.
+    /// Whether the server has validated all of it in a dry run.
     pub is_checked: bool,
+    /// Whether it is rejected for a wrong kind, name, field or type.
+    pub is_malformed: bool,
+    pub warnings: Vec<String>,
 }
 
 impl Change {
     pub(super) async fn plan(
         objects: &ObjectClient,
-        manifest: &Value,
-        old: Option<Value>,
-        namespace: &str,
+        target: &Target,
+        earlier: Earlier<'_>,
     ) -> Result<Self> {
-        let (kind, name) = (text(&manifest["kind"]), text(&manifest["metadata"]["name"]));
-        let mut new = manifest.clone();
-        let mut title = format!("{kind} {name}");
-        let Ok(resource) = objects.resource_of(manifest) else {
-            // Another manifest of the plan may define the kind.
-            return Ok(Self::new(title, ResourceId::new(""), None, new, false));
+        let mut change = Self {
+            title: target.title(),
+            resource: ResourceId::new(""),
+            action: Action::Create,
+            differences: Vec::new(),
+            old: target.read(objects).await?,
+            new: target.manifest.clone(),
+            is_checked: true,
+            is_malformed: false,
+            warnings: target.warnings.clone(),
         };
-        // This also ensures that `metadata` is an object.
-        let path = objects.path_of(manifest, namespace)?;
-        if resource.is_namespaced {
-            let own = manifest["metadata"]["namespace"].as_str();
-            let namespace = own.unwrap_or(namespace).to_owned();
-            title = format!("{kind} {namespace}/{name}");
-            new["metadata"]["namespace"] = json!(namespace);
+        let (manifest, old) = (&target.manifest, change.old.as_ref());
+        let endpoint = match &target.endpoint {
+            Ok(endpoint) => endpoint,
+            Err(error) => return Ok(change.rejected(error.to_string(), true)),
+        };
+        if !endpoint.is_served && !earlier.defines(manifest) {
+            let reason = "the CustomResourceDefinition of its kind is rejected";
+            return Ok(change.rejected(reason.to_owned(), false));
         }
-        let response = objects.apply_at(&path, manifest, "&dryRun=All").await?;
-        let group = resource
-            .api_version
-            .split_once('/')
-            .map_or("", |(group, _)| group);
-        let id = ResourceId::from_parts(group, &resource.plural);
-        if response.code == 404 && old.is_none() {
-            return Ok(Self::new(title, id, None, new, false));
-        }
-        match secrets::mask_error(response.json(), manifest) {
-            Ok(dry_run) => Ok(Self::new(title, id, old, dry_run, true)),
-            Err(error) if response.code < 500 => {
-                let mut change = Self::new(title, id, old, new, true);
-                change.action = Action::Rejected(format!("{error:#}"));
-                change.differences.clear();
-                Ok(change)
+        let (verdict, warnings) = earlier.dry_run(objects, endpoint, manifest, old).await?;
+        change.resource = endpoint.resource.clone();
+        change.warnings.extend(warnings);
+        match verdict {
+            Verdict::Accepted(new) => change.new = new,
+            Verdict::Unchecked => {
+                change.is_checked = false;
+                change.new = Request::new(manifest, old).estimate();
             }
-            Err(error) => Err(error),
+            Verdict::Rejected(it) if it.code >= 500 && !it.is_malformed => {
+                let message = format!("{}: {it}", change.title);
+                return Err(with_reason(Reason::ServiceUnavailable, message));
+            }
+            Verdict::Rejected(it) => return Ok(change.rejected(it.message, it.is_malformed)),
+        }
+        change.describe(manifest);
+        Ok(change)
+    }
+
+    fn rejected(self, reason: String, is_malformed: bool) -> Self {
+        Self {
+            action: Action::Rejected(reason),
+            is_malformed,
+            ..self
         }
     }
 
-    fn new(
-        title: String,
-        resource: ResourceId,
-        old: Option<Value>,
-        new: Value,
-        is_checked: bool,
-    ) -> Self {
-        let mut after = planned(&new);
-        let before = match &old {
-            Some(old) => planned(old),
-            None => {
-                // Every field of a new object is a difference, so omit those that the title already shows.
-                if let Some(metadata) = after["metadata"].as_object_mut() {
-                    metadata.retain(|field, _| !IDENTITY_FIELDS.contains(&field.as_str()));
+    /// Whether the object was written between reading it and the dry run, so that the differences may include that write.
+    pub(super) fn is_overtaken(&self) -> bool {
+        let version = |object: &Value| object["metadata"]["resourceVersion"].clone();
+        self.action == Action::Update && self.old.as_ref().map(version) != Some(version(&self.new))
+    }
+
+    /// Sets the differences and the action.
+    fn describe(&mut self, manifest: &Value) {
+        self.differences = match &self.old {
+            None => between(&json!({}), &without_identity(manifest)),
+            Some(old) => {
+                let mut new = content(&self.new);
+                if self.resource == SERVICES {
+                    hide_allocations(&mut new["spec"], [&old["spec"], &manifest["spec"]]);
                 }
-                if let Some(fields) = after.as_object_mut() {
-                    fields.retain(|_, value| value.as_object().is_none_or(|it| !it.is_empty()));
-                }
-                json!({"apiVersion": new["apiVersion"], "kind": new["kind"]})
+                between(&content(old), &new)
             }
         };
-        let mut differences = between(&before, &after);
-        if secrets::is_secret(&new) {
-            secrets::mask_differences(&mut differences);
+        if secrets::is_secret(manifest) {
+            secrets::mask_differences(&mut self.differences);
         }
-        let action = match &old {
+        self.action = match &self.old {
             None => Action::Create,
-            Some(_) if differences.is_empty() => Action::Unchanged,
+            Some(_) if self.differences.is_empty() => Action::Unchanged,
             Some(_) => Action::Update,
         };
-        Self {
-            title,
-            resource,
-            action,
-            differences,
-            old,
-            new,
-            is_checked,
-        }
     }
 
     /// Whether applying the manifest would change the object or fail.
@@ -137,10 +146,72 @@ impl Change {
             Action::Unchanged => ("none", None),
             Action::Rejected(reason) => ("refused", Some(reason)),
         };
-        let differences = self.differences.iter().map(Difference::to_json);
+        let differences = self.differences.iter().map(|difference| {
+            let mut json = difference.to_json();
+            if let Some(lines) = line_diff(difference) {
+                json["lines"] = json!(lines);
+            }
+            json
+        });
         json!({
             "object": self.title, "action": action, "reason": reason, "checked": self.is_checked,
-            "differences": differences.collect::<Vec<_>>(),
+            "differences": differences.collect::<Vec<_>>(), "warnings": self.warnings,
         })
+    }
+}
+
+/// What a file says about a new object, apart from what its title shows.
+fn without_identity(manifest: &Value) -> Value {
+    let mut shown = content(manifest);
+    remove_nulls(&mut shown);
+    if let Some(metadata) = shown["metadata"].as_object_mut() {
+        metadata.retain(|field, _| !IDENTITY_FIELDS.contains(&field.as_str()));
+    }
+    if let Some(fields) = shown.as_object_mut() {
+        fields.retain(|name, value| match name.as_str() {
+            "apiVersion" | "kind" => false,
+            "metadata" => *value != json!({}),
+            _ => true,
+        });
+    }
+    shown
+}
+
+/// Replaces the addresses and node ports of a Service's spec that none of the `known` specs has. An apply would get others.
+fn hide_allocations(spec: &mut Value, known: [&Value; 2]) {
+    for field in ["clusterIP", "clusterIPs", "healthCheckNodePort"] {
+        if let Some(value) = spec.get_mut(field)
+            && known.iter().all(|it| it[field] != *value)
+        {
+            *value = ALLOCATED.into();
+        }
+    }
+    let known_ports = || known.iter().flat_map(|it| items(&it["ports"]));
+    for port in spec
+        .get_mut("ports")
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+    {
+        if let Some(number) = port.get_mut("nodePort")
+            && known_ports().all(|it| it["nodePort"] != *number)
+        {
+            *number = ALLOCATED.into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ports_that_a_dry_run_allocates_are_not_promised() {
+        let old = json!({"clusterIP": "10.0.0.1", "ports": [{"nodePort": 30001}]});
+        let file = json!({"ports": [{}, {"nodePort": 30002}, {}]});
+        let spec = |last: Value| json!({"clusterIP": "10.0.0.1", "ports": [{"nodePort": 30001}, {"nodePort": 30002}, {"nodePort": last}]});
+        let mut new = spec(json!(30003));
+        hide_allocations(&mut new, [&old, &file]);
+        assert_eq!(new, spec(json!(ALLOCATED)));
     }
 }

@@ -18,6 +18,7 @@ use kontiki_scheduler::{Decision, NodeReport, Scheduler};
 use serde_json::{Value, json};
 
 use super::changes::Change;
+use super::earlier::Earlier;
 use super::pods::Batch;
 use crate::placement;
 
@@ -84,13 +85,12 @@ impl Forecast {
             return Ok(forecast);
         }
         let mut quotas = quotas(objects, notes).await;
-        let changes: Vec<&Change> = changes.iter().filter(|change| change.is_write()).collect();
-        let batches = forecast.batches(objects, &changes, &mut quotas).await?;
+        let batches = forecast.batches(objects, changes, &mut quotas).await?;
         if batches.is_empty() {
             return Ok(forecast);
         }
         let mut scheduler = placement::scheduler(objects, notes).await?;
-        for change in changes {
+        for change in changes.iter().filter(|change| change.is_write()) {
             observe(&mut scheduler, change);
         }
         let mut pods = BTreeMap::new();
@@ -127,20 +127,16 @@ impl Forecast {
     async fn batches(
         &mut self,
         objects: &ObjectClient,
-        changes: &[&Change],
+        changes: &[Change],
         quotas: &mut Quotas,
     ) -> Result<Vec<Batch>> {
         let mut batches: Vec<Batch> = Vec::new();
-        for change in changes {
+        for change in changes.iter().filter(|change| change.is_write()) {
             match charge_quotas(quotas, &change.resource, &change.new, change.old.as_ref()) {
-                Ok(()) => batches.extend(Batch::from_change(objects, change).await?),
+                Ok(()) => {
+                    batches.extend(Batch::from_change(objects, change, Earlier(changes)).await?)
+                }
                 Err(reason) => self.rejected.push(format!("{}: {reason}", change.title)),
-            }
-        }
-        for batch in &mut batches {
-            // The dry run of the pod has failed because its ServiceAccount does not exist yet.
-            if changes.iter().any(|it| creates_account_of(it, &batch.pod)) {
-                batch.rejected = None;
             }
         }
         Ok(batches)
@@ -254,15 +250,6 @@ impl Forecast {
             }
         }
     }
-}
-
-/// Whether a change creates the ServiceAccount that a pod names.
-fn creates_account_of(change: &Change, pod: &Value) -> bool {
-    let metadata = &change.new["metadata"];
-    change.old.is_none()
-        && change.new["kind"] == "ServiceAccount"
-        && metadata["name"] == pod["spec"]["serviceAccountName"]
-        && metadata["namespace"] == pod["metadata"]["namespace"]
 }
 
 /// The quotas of the cluster; empty if the user may not list them.

@@ -2,15 +2,22 @@
 
 use anyhow::Result;
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
+use kontiki_client::json::items;
 use kontiki_client::objects::ObjectClient;
 use kontiki_controllers::tolerate;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::changes::Change;
+use super::earlier::{Earlier, Verdict};
+use crate::apply::messages::Rejection;
+use crate::apply::request::Request;
+use crate::apply::target::Endpoint;
 
 /// Maximum number of simulated pods per object.
 const MAX_PODS: u64 = 10_000;
+/// The name of the pod whose creation is tried in a dry run.
+const DRAFT_NAME: &str = "kontiki-plan";
 
 /// The new pods of one object.
 pub struct Batch {
@@ -53,8 +60,12 @@ fn new_pods(change: &Change) -> Option<(Option<u64>, bool)> {
 }
 
 impl Batch {
-    /// `None` if the change creates no pods.
-    pub async fn from_change(objects: &ObjectClient, change: &Change) -> Result<Option<Self>> {
+    /// `None` if the change creates no pods. A controller tries again until it succeeds, so the whole `plan` comes before its pods.
+    pub(super) async fn from_change(
+        objects: &ObjectClient,
+        change: &Change,
+        plan: Earlier<'_>,
+    ) -> Result<Option<Self>> {
         let Some((count, replaces)) = new_pods(change).filter(|(count, _)| *count != Some(0))
         else {
             return Ok(None);
@@ -68,6 +79,7 @@ impl Batch {
             rejected: None,
         };
         if new["kind"] == "Pod" {
+            set_new_priority(&mut batch.pod, plan);
             return Ok(Some(batch));
         }
         let mut pod = new["spec"]["template"].clone();
@@ -92,27 +104,60 @@ impl Batch {
             pod["spec"] = json!(spec);
         }
         // A dry run applies admission: priority, LimitRanges and the ServiceAccount.
-        let namespace = new["metadata"]["namespace"].as_str().unwrap_or_default();
         let mut draft = pod.clone();
-        if let Some(metadata) = draft["metadata"].as_object_mut() {
-            metadata.remove("name");
-            metadata.insert("generateName".into(), json!("plan-"));
-        }
-        let path = objects.resource_named("pods")?.path(namespace, "") + "?dryRun=All";
-        let response = objects.send("POST", &path, Some(&draft)).await?;
+        draft["metadata"]["name"] = json!(DRAFT_NAME);
+        let claims = items(&new["spec"]["volumeClaimTemplates"]);
+        add_claims(&mut draft, claims);
+        let Ok(endpoint) = Endpoint::for_pod(&mut draft) else {
+            return Ok(None);
+        };
         batch.pod = pod;
-        match response.json() {
-            Ok(dry_run) => {
-                batch.pod["spec"] = dry_run["spec"].clone();
-                batch.pod["metadata"]["labels"] = dry_run["metadata"]["labels"].clone();
+        let admitted = match plan.dry_run(objects, &endpoint, &draft, None).await?.0 {
+            Verdict::Accepted(admitted) => admitted,
+            Verdict::Rejected(it) if is_about_the_pod(&it) => {
+                batch.rejected = Some(it.message);
+                draft
             }
-            Err(error) if change.is_checked && response.code < 500 => {
-                batch.rejected = Some(format!("{error:#}"));
-            }
-            Err(_) => {}
+            Verdict::Rejected(_) | Verdict::Unchecked => Request::new(&draft, None).estimate(),
+        };
+        batch.pod["spec"] = admitted["spec"].clone();
+        // The claims of a StatefulSet are only created with its pods, and must not block them here.
+        if let Some(Value::Array(volumes)) = batch.pod["spec"].get_mut("volumes") {
+            volumes.retain(|volume| {
+                claims
+                    .iter()
+                    .all(|it| it["metadata"]["name"] != volume["name"])
+            });
         }
+        batch.pod["metadata"]["labels"] = admitted["metadata"]["labels"].clone();
+        set_new_priority(&mut batch.pod, plan);
         batch.pod["metadata"]["ownerReferences"] = json!([owner]);
         Ok(Some(batch))
+    }
+}
+
+/// Adds the volumes that the pods of a StatefulSet get for its claim templates.
+fn add_claims(pod: &mut Value, claims: &[Value]) {
+    for name in claims.iter().map(|claim| &claim["metadata"]["name"]) {
+        let mut volumes = items(&pod["spec"]["volumes"]).to_vec();
+        volumes.retain(|volume| volume["name"] != *name);
+        volumes.push(json!({"name": name, "persistentVolumeClaim": {"claimName": name}}));
+        pod["spec"]["volumes"] = volumes.into();
+    }
+}
+
+/// A controller creates the real pods, with other names and with rights of its own.
+fn is_about_the_pod(rejection: &Rejection) -> bool {
+    rejection.code < 500
+        && rejection.code != 409
+        && !rejection.message.contains("cannot create resource")
+}
+
+/// Does for a PriorityClass that the plan creates what admission does for an existing one.
+fn set_new_priority(pod: &mut Value, plan: Earlier<'_>) {
+    if let Some(class) = plan.created("PriorityClass", &pod["spec"]["priorityClassName"], pod) {
+        pod["spec"]["priority"] = class["value"].clone();
+        pod["spec"]["preemptionPolicy"] = class["preemptionPolicy"].clone();
     }
 }
 
@@ -132,6 +177,8 @@ mod tests {
             old,
             new,
             is_checked: true,
+            is_malformed: false,
+            warnings: Vec::new(),
         }
     }
 

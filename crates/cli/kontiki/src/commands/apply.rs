@@ -1,20 +1,22 @@
-//! `kontiki apply`: server-side apply of manifests, optionally only if the cluster is still in the state that a plan was based
-//! on.
+//! `kontiki apply`: applies manifests as `kubectl apply` does, optionally only if the cluster is still in the state that a plan
+//! was based on.
 
-use std::path::PathBuf;
+use std::collections::BTreeSet;
 
-use anyhow::Result;
-use kontiki_actions::apply::apply;
+use anyhow::{Result, bail};
+use kontiki_actions::apply::{Applied, apply};
+use kontiki_client::json::text;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_client::manifests;
+use kontiki_client::manifests::ManifestArgs;
 use kontiki_client::objects::ObjectClient;
+use kontiki_io::output;
+use serde_json::Value;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Manifest files, directories, or - for standard input
-    #[arg(short, long = "filename", required = true, value_name = "FILE")]
-    filename: Vec<PathBuf>,
-    /// Only apply if the objects have not changed since the plan that printed this index
+    #[command(flatten)]
+    manifests: ManifestArgs,
+    /// Only apply if the objects and files have not changed since the plan that printed this index
     #[arg(long, value_name = "INDEX")]
     check: Option<String>,
     /// Namespace for objects that do not specify one [default: the context's]
@@ -24,18 +26,64 @@ pub struct Args {
     kubeconfig: KubeconfigArgs,
 }
 
-/// Applies the objects in order.
+/// Applies the objects in order, and fails at the end if any was rejected.
 pub async fn run(args: Args) -> Result<()> {
-    let manifests = manifests::read(&args.filename)?;
-    let mut objects = ObjectClient::connect(&args.kubeconfig).await?;
+    let manifests = read(&args.manifests, args.namespace.as_deref())?;
+    let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.unwrap_or_else(|| objects.namespace.clone());
-    let report = |name: &str, outcome: &str| println!("{name} {outcome}");
+    let (mut n_objects, mut n_rejected) = (0, 0);
+    let report = |Applied {
+                      name,
+                      outcome,
+                      warnings,
+                  }| {
+        let name = output::single_line(&name);
+        for warning in warnings {
+            output::warn(&format!("{name}: {}", output::single_line(&warning)));
+        }
+        n_objects += 1;
+        match outcome {
+            Ok(outcome) => println!("{name} {outcome}"),
+            Err(error) => {
+                n_rejected += 1;
+                output::print_error(&error.context(name));
+            }
+        }
+    };
     apply(
-        &mut objects,
+        &objects,
         &manifests,
         &namespace,
         args.check.as_deref(),
         report,
     )
-    .await
+    .await?;
+    match (n_rejected, n_objects) {
+        (0, _) => Ok(()),
+        (_, 1) => bail!("the object was not applied"),
+        _ => bail!("failed to apply {n_rejected} of {n_objects} objects"),
+    }
+}
+
+/// Reads the manifests of `plan` or `apply`, and warns of what has no effect.
+pub(super) fn read(args: &ManifestArgs, namespace: Option<&str>) -> Result<Vec<Value>> {
+    let manifests = args.read()?;
+    for warning in &manifests.warnings {
+        output::warn(&output::single_line(warning));
+    }
+    if let Some(requested) = namespace {
+        let named = manifests
+            .objects
+            .iter()
+            .map(|it| text(&it["metadata"]["namespace"]));
+        let others: BTreeSet<&str> = named
+            .filter(|it| !it.is_empty() && *it != requested)
+            .collect();
+        for other in others {
+            output::warn(&format!(
+                "-n does not move the objects that name the namespace {other:?}"
+            ));
+        }
+    }
+    Ok(manifests.objects)
 }

@@ -2,13 +2,13 @@
 //! preempt, and what a quota would refuse. It changes nothing.
 
 use std::io::Write as _;
-use std::path::PathBuf;
 use std::process::exit;
 
-use anyhow::Result;
-use kontiki_actions::plan::{Action, Change, Forecast, Plan};
+use anyhow::{Result, bail};
+use kontiki_actions::plan::{Action, Change, Forecast, Plan, line_diff};
+use kontiki_client::diff::Difference;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_client::manifests;
+use kontiki_client::manifests::ManifestArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_io::output;
 use kontiki_io::style::Style;
@@ -21,9 +21,8 @@ const EXIT_ERROR: i32 = 255;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Manifest files, directories, or - for standard input
-    #[arg(short, long = "filename", required = true, value_name = "FILE")]
-    filename: Vec<PathBuf>,
+    #[command(flatten)]
+    manifests: ManifestArgs,
     /// Namespace for objects that do not specify one [default: the context's]
     #[arg(short, long)]
     namespace: Option<String>,
@@ -49,7 +48,7 @@ pub async fn run(args: Args) -> Result<()> {
 
 /// Returns whether anything would change.
 async fn plan(args: &Args) -> Result<bool> {
-    let manifests = manifests::read(&args.filename)?;
+    let manifests = super::apply::read(&args.manifests, args.namespace.as_deref())?;
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.clone();
     let namespace = namespace.unwrap_or_else(|| objects.namespace.clone());
@@ -60,13 +59,24 @@ async fn plan(args: &Args) -> Result<bool> {
     let (forecast, changed) = (forecast?, plan.has_changes());
     if args.format.is_document() {
         args.format.print(&plan.to_json(&forecast))?;
-        return Ok(changed);
+    } else {
+        print(&plan.changes, &forecast);
     }
-    print(&plan.changes, &forecast);
-    println!("\nIndex {}", plan.index);
-    if changed {
-        let command = apply_command(args, &plan.index)?;
-        println!("To apply exactly this plan: {command}");
+    let mut malformed = plan.changes.iter().filter(|it| it.is_malformed);
+    if let Some(Change {
+        title,
+        action: Action::Rejected(reason),
+        ..
+    }) = malformed.next()
+    {
+        bail!("{title}: {reason}");
+    }
+    if !args.format.is_document() {
+        println!("\nIndex {}", plan.index);
+        if changed {
+            let command = apply_command(args, &plan.index)?;
+            println!("To apply exactly this plan: {command}");
+        }
     }
     Ok(changed)
 }
@@ -74,9 +84,7 @@ async fn plan(args: &Args) -> Result<bool> {
 /// The command line that applies the plan to the same cluster and namespace.
 fn apply_command(args: &Args, index: &str) -> Result<String> {
     let mut words = vec!["kontiki".to_owned(), "apply".to_owned()];
-    for file in &args.filename {
-        words.extend(["-f".to_owned(), file.display().to_string()]);
-    }
+    words.extend(args.manifests.to_args());
     if let Some(namespace) = &args.namespace {
         words.extend(["-n".to_owned(), namespace.clone()]);
     }
@@ -93,22 +101,47 @@ fn print(changes: &[Change], forecast: &Forecast) {
             Action::Unchanged => ("=", "  unchanged", Style::Faint),
             Action::Rejected(_) => ("!", "  rejected", Style::Bad),
         };
-        println_styled!(style.of(format!("{mark} {}{note}", change.title)));
+        println_styled!(style.of(format!(
+            "{mark} {}{note}",
+            output::single_line(&change.title)
+        )));
         if let Action::Rejected(reason) = &change.action {
             println!("    {}", output::single_line(reason));
         }
-        for difference in &change.differences {
-            println_styled!("    ", super::diff::styled(difference));
+        change.differences.iter().for_each(print_difference);
+        for warning in &change.warnings {
+            let warning = output::single_line(warning);
+            println_styled!("    ", Style::Warning.of("warning:"), " ", warning);
         }
         if !change.is_checked {
-            println!(
-                "    not validated by the server, because its namespace or kind does not exist yet"
-            );
+            println!("    not fully validated, because it needs an earlier object of this plan");
         }
     }
     print_section("New pods", &forecast.placements);
     print_section("Pods that would be preempted", &forecast.preempted);
     print_section("Rejected by quota", &forecast.rejected);
+}
+
+fn print_difference(difference: &Difference) {
+    let Some(lines) = line_diff(difference) else {
+        println_styled!("    ", super::diff::styled(difference));
+        return;
+    };
+    let (mark, style) = match (&difference.old, &difference.new) {
+        (None, _) => ('+', Style::Good),
+        (_, None) => ('-', Style::Bad),
+        _ => ('~', Style::Warning),
+    };
+    let path = output::single_line(&difference.path);
+    println_styled!("    ", style.of(format!("{mark} {path}:")));
+    for line in lines {
+        let style = match line.as_bytes().first() {
+            Some(b'+') => Style::Good,
+            Some(b'-') => Style::Bad,
+            _ => Style::Faint,
+        };
+        println_styled!("        ", style.of(line));
+    }
 }
 
 fn print_section(title: &str, lines: &[impl std::fmt::Display]) {

@@ -1,0 +1,176 @@
+//! Plain messages for a wrong kind, field or type. The server's own speak of Go's structs, and may quote the whole object.
+
+use kontiki_apimachinery::schema::Schema;
+use kontiki_client::objects::Resource;
+use serde_json::Value;
+
+use super::request::schema_of;
+
+/// How alike two names must be for one to be suggested, from 0 to 1.
+const MIN_SIMILARITY: f32 = 0.75;
+
+/// Why the server has not accepted an object.
+#[derive(Debug, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct Rejection {
+    pub code: u16,
+    pub message: String,
+    /// Whether a field is unknown or has the wrong type.
+    pub is_malformed: bool,
+}
+
+impl Rejection {
+    pub(super) fn new(code: u16, message: &str, manifest: &Value) -> Self {
+        let message = without_quoted_patch(message);
+        let cause = message
+            .strip_suffix(&format!(" ({code})"))
+            .unwrap_or(&message);
+        let plain = unknown_fields(cause, schema_of(manifest)).or_else(|| undecodable(cause));
+        Self {
+            code,
+            is_malformed: plain.is_some(),
+            message: plain.unwrap_or(message),
+        }
+    }
+}
+
+/// The server quotes the patched object, with the values of a Secret, in `patch: Invalid value: "…": cause`.
+fn without_quoted_patch(message: &str) -> String {
+    let Some((_, quoted)) = message.split_once("patch: Invalid value: \"") else {
+        return message.to_owned();
+    };
+    let mut chars = quoted.chars();
+    while let Some(c) = chars.next().filter(|c| *c != '"') {
+        if c == '\\' {
+            chars.next();
+        }
+    }
+    format!("cannot be handled as a patch{}", chars.as_str())
+}
+
+fn unknown_fields(message: &str, schema: Option<&Schema>) -> Option<String> {
+    let (_, causes) = message.split_once("strict decoding error: ")?;
+    let causes = causes.split(", ").map(|cause| {
+        let path = cause
+            .strip_prefix("unknown field \"")
+            .and_then(|it| it.strip_suffix('"'));
+        match path.and_then(|path| similar_field(schema?, path)) {
+            Some(name) => format!("{cause} (did you mean {name:?}?)"),
+            None => cause.to_owned(),
+        }
+    });
+    Some(causes.collect::<Vec<_>>().join(", "))
+}
+
+/// A field with a name like the last one of a path such as `spec.containers[0].imag`.
+fn similar_field<'a>(mut schema: &'a Schema, path: &str) -> Option<&'a str> {
+    let mut steps = path.split('.');
+    let name = steps.next_back()?;
+    for step in steps {
+        schema = match step.split_once('[') {
+            Some((list, _)) => &schema.field(list)?.list()?.item,
+            None => schema.field(step)?,
+        };
+    }
+    let Schema::Object(object) = schema.resolved() else {
+        return None;
+    };
+    closest(name, object.fields.keys().map(|it| &**it).collect())
+}
+
+fn closest<'a>(word: &str, names: Vec<&'a str>) -> Option<&'a str> {
+    let same = names
+        .iter()
+        .find(|it| it.eq_ignore_ascii_case(word))
+        .copied();
+    same.or_else(|| similar::get_close_matches(word, &names, 1, MIN_SIMILARITY).pop())
+}
+
+fn undecodable(message: &str) -> Option<String> {
+    let (_, cause) = message
+        .split_once("cannot be handled as a ")?
+        .1
+        .split_once(": ")?;
+    Some(wrong_type(cause).unwrap_or_else(|| format!("a value is invalid: {cause}")))
+}
+
+/// Rewords `cannot unmarshal number into Go struct field EnvVar.spec.containers.env.value of type string`.
+fn wrong_type(cause: &str) -> Option<String> {
+    let (_, cause) = cause.split_once("cannot unmarshal ")?;
+    let (found, rest) = cause.split_once(" into Go struct field ")?;
+    let (path, go_type) = rest.split_once('.')?.1.split_once(" of type ")?;
+    let expected = match go_type {
+        "string" => "a string",
+        "bool" => "true or false",
+        "int32" | "int64" => "an integer",
+        "float64" => "a number",
+        "[]uint8" => "base64 text",
+        _ if go_type.starts_with("[]") => "a list",
+        _ => "a mapping",
+    };
+    let found = match found {
+        "array" => "a list",
+        "object" => "a mapping",
+        "string" => "a string",
+        "bool" if expected == "a string" => "a boolean; put words like true, yes and on in quotes",
+        "bool" => "a boolean",
+        "number" if expected == "a string" => "a number; put it in quotes",
+        "number" => "a number",
+        other => other,
+    };
+    Some(format!("{path}: expected {expected}, found {found}"))
+}
+
+pub(super) fn unknown_kind(resources: &[Resource], version: &str, kind: &str) -> String {
+    let known = closest(kind, resources.iter().map(|it| &*it.kind).collect());
+    let candidates = || resources.iter().filter(|it| Some(&*it.kind) == known);
+    let found = candidates().find(|it| it.api_version == version);
+    // The kind of an operator that is not installed often resembles a built-in one.
+    let found = found.or_else(|| candidates().find(|it| it.kind.eq_ignore_ascii_case(kind)));
+    let advice = match found {
+        Some(it) => format!("did you mean {} in {}?", it.kind, it.api_version),
+        None => "check its spelling, or apply its CustomResourceDefinition first".to_owned(),
+    };
+    format!("the cluster has no kind {kind} in {version}; {advice}")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn decoding_errors_become_plain() {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod"});
+        let created = "Pod in version \"v1\" cannot be handled as a Pod";
+        let patched = r#" "" is invalid: patch: Invalid value: "{\"a\":\"canary\\\": \"}""#;
+        for (cause, expected) in [
+            (
+                r#"strict decoding error: unknown field "spec.containers[0].imag", unknown field "x""#,
+                r#"unknown field "spec.containers[0].imag" (did you mean "image"?), unknown field "x""#,
+            ),
+            (
+                "json: cannot unmarshal number into Go struct field EnvVar.spec.containers.env.value of type string",
+                "spec.containers.env.value: expected a string, found a number; put it in quotes",
+            ),
+            (
+                "illegal base64 data at input byte 4",
+                "a value is invalid: illegal base64 data at input byte 4",
+            ),
+        ] {
+            for start in [created, patched] {
+                let rejection = Rejection::new(400, &format!("{start}: {cause} (400)"), &pod);
+                assert_eq!(
+                    (&*rejection.message, rejection.is_malformed),
+                    (expected, true)
+                );
+            }
+        }
+        let other = Rejection::new(403, "pods is forbidden (403)", &pod);
+        assert_eq!(
+            (&*other.message, other.is_malformed),
+            ("pods is forbidden (403)", false)
+        );
+    }
+}
