@@ -104,14 +104,14 @@ impl Call {
     }
 
     async fn run(self, transport: Box<dyn Transport>, namespace: String) -> Result<Value> {
-        let mut client = ObjectClient::discover(transport, namespace).await?;
+        let client = ObjectClient::discover(transport, namespace).await?;
         match self {
             Self::Explain(query) => objects::explain(&client, query).await,
             Self::History(query) => objects::history(&client, query).await,
             Self::Diff(query) => objects::diff(&client, query).await,
             Self::Undo(request) => objects::undo(&client, request).await,
             Self::Plan(request) => manifests::plan(&client, request).await,
-            Self::Apply(request) => manifests::apply(&mut client, request).await,
+            Self::Apply(request) => manifests::apply(&client, request).await,
         }
     }
 }

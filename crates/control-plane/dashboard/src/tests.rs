@@ -256,13 +256,25 @@ async fn dashboard_never_shows_secret_values() {
     );
 }
 
+/// The definition of a kind in `example.com/v1` that may have any fields.
+fn definition(kind: &str) -> Value {
+    let plural = kind.to_lowercase() + "s";
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",
+        "metadata": {"name": format!("{plural}.example.com")},
+        "spec": {"group": "example.com", "scope": "Namespaced", "names": {"kind": kind, "plural": plural},
+            "versions": [{"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}}]}})
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn plan_of_odd_or_huge_workloads_ends_with_an_answer() {
     let page = Page::new(true).await;
     let plan = |object: Value| page.ok(ADMIN_TOKEN, "plan", json!({"text": object.to_string()}));
     let odd = json!({"apiVersion": "example.com/v1", "kind": "Deployment",
         "metadata": {"name": "web", "namespace": "later"}, "spec": {"template": "text"}});
-    assert_eq!(plan(odd).await["pods"], json!([]));
+    let list =
+        json!({"apiVersion": "v1", "kind": "List", "items": [definition("Deployment"), odd]});
+    assert_eq!(plan(list).await["pods"], json!([]));
 
     let mut huge = testing::deployment("web", 10_000);
     (huge["apiVersion"], huge["kind"]) = (json!("apps/v1"), json!("Deployment"));

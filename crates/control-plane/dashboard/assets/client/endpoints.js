@@ -6,7 +6,7 @@ import { poll } from './poll.js';
 
 /** @import {Poll} from './poll.js' */
 /** @typedef {{kind: string, namespace: string, name: string}} Target */
-/** @typedef {{path: string, old: unknown, new: unknown}} Difference */
+/** @typedef {{path: string, old: unknown, new: unknown, lines?: string[]}} Difference */
 
 /**
  * @typedef {object} Member
@@ -65,6 +65,7 @@ import { poll } from './poll.js';
  * @property {'create' | 'update' | 'none' | 'refused'} action
  * @property {string | null} reason
  * @property {boolean} checked
+ * @property {string[]} warnings
  * @property {Difference[]} differences
  */
 

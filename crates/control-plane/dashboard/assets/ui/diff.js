@@ -12,9 +12,18 @@ export function diffList(differences) {
   const omitted = differences.length - fields.length;
   return h(
     'div.diff',
-    fields.map((field) => h('div', h('div.path', field.path), side('del', field.old), side('ins', field.new))),
+    fields.map((field) =>
+      h('div', h('div.path', field.path), field.lines?.map(line) ?? [side('del', field.old), side('ins', field.new)]),
+    ),
     omitted > 0 && h('div.path', `and ${count(omitted, 'more field')}`),
   );
+}
+
+/** @param {string} text A line of a long value, after its mark and a space. */
+function line(text) {
+  const content = text.slice(2) || ' ';
+  if (text.startsWith(' ')) return h('div.same', content);
+  return h(text.startsWith('-') ? 'del' : 'ins', content);
 }
 
 /**

@@ -105,9 +105,12 @@ async function openFile(event) {
     return;
   }
   try {
-    text = new TextDecoder('utf-8', { fatal: true }).decode(await file.arrayBuffer());
+    const content = new Uint8Array(await file.arrayBuffer());
+    // No UTF-8 text begins with either byte of UTF-16's byte order mark.
+    const encoding = content[0] === 0xff ? 'utf-16le' : content[0] === 0xfe ? 'utf-16be' : 'utf-8';
+    text = new TextDecoder(encoding, { fatal: true }).decode(content);
   } catch {
-    refuse(`Failed to read ${file.name} as UTF-8 text.`);
+    refuse(`Failed to read ${file.name} as UTF-8 or UTF-16 text.`);
   }
   redraw();
 }

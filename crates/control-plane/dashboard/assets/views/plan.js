@@ -44,14 +44,15 @@ export function planReport({ changes, pods, preempted, quota, notes }) {
  * @param {Change} change
  * @param {Plan['pods'][number] | undefined} pods
  */
-function changeItem({ object, action, reason, checked, differences }, pods) {
+function changeItem({ object, action, reason, checked, differences, warnings }, pods) {
   const nodes = Object.entries(pods?.nodes ?? {});
   const named = nodes.slice(0, MAX_NAMED_NODES).map(([node, size]) => h('span.tag', `${number(size)} on ${node}`));
   return h(
     'li.stack',
     h('div.row.spread', h('span.strong', object), badge(ACTIONS[action])),
     reason && note('bad', reason),
-    !checked && h('p.sub.prose', 'Not validated, because its namespace or kind does not exist yet.'),
+    !checked && h('p.sub.prose', 'Not fully validated, because it needs an earlier object of this plan.'),
+    warnings.map((text) => note('warn', text)),
     diffList(differences),
     nodes.length > 0 &&
       h(
@@ -74,7 +75,7 @@ export function appliedReport({ applied, error }) {
     );
   return [
     error
-      ? failure(`Stopped after ${count(applied.length, 'object')}: ${error}`)
+      ? failure(`Applied ${count(applied.length, 'object')}, but not all: ${error}`)
       : note('ok', `Applied ${count(applied.length, 'object')}.`),
     applied.length > 0 && h('ul.changes', applied.map(item)),
   ];

@@ -4,26 +4,21 @@
 use anyhow::{Context as _, Result, bail};
 use axum::extract::{Query, Request};
 use http::Method;
-use kontiki_apimachinery::size::Size;
-use kontiki_base::limits::{NESTING_DEPTH, REQUEST_BYTES};
 use kontiki_base::status::{Reason, Status};
 use kontiki_client::error::with_reason;
 use kontiki_client::json::text;
-use kontiki_client::manifests;
+use kontiki_client::manifests::Manifests;
 use kontiki_client::objects::ObjectClient;
-use kontiki_io::files::yaml_error;
+use kontiki_yaml::Limits;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
 
 use crate::respond::require_method;
 
 const MAX_TEXT_BYTES: usize = 1 << 20;
-/// Each object takes up to three requests to plan.
+/// Each object takes a few requests to plan.
 const MAX_OBJECTS: usize = 200;
 /// Above the longest name that the API accepts for most kinds.
 const MAX_NAME_BYTES: usize = 1024;
-/// In unoptimized builds the parser uses tens of kilobytes of stack per nesting level.
-const STACK_BYTES: usize = 32 << 20;
 
 pub fn read_query<T: DeserializeOwned>(request: &Request) -> Result<T, Status> {
     require_method(request, &Method::GET)?;
@@ -56,7 +51,7 @@ pub fn namespace(client: &ObjectClient, requested: Option<String>) -> Result<Str
 }
 
 /// The objects in pasted YAML or JSON.
-pub fn parse_manifests(pasted: &str) -> Result<Vec<Value>> {
+pub fn parse_manifests(pasted: &str) -> Result<Manifests> {
     let too_large = |limit: String| {
         let message =
             format!("the text has more than {limit}; use `kontiki plan` and `kontiki apply`");
@@ -65,7 +60,9 @@ pub fn parse_manifests(pasted: &str) -> Result<Vec<Value>> {
     if pasted.len() > MAX_TEXT_BYTES {
         return Err(too_large(format!("{} MiB", MAX_TEXT_BYTES >> 20)));
     }
-    let objects = stacker::grow(STACK_BYTES, || parse(pasted))?;
+    let mut manifests = Manifests::default();
+    manifests.parse(pasted.as_bytes(), "the text", Limits::REQUEST)?;
+    let objects = &manifests.objects;
     if objects.is_empty() {
         bail!("the text contains no objects");
     }
@@ -80,38 +77,7 @@ pub fn parse_manifests(pasted: &str) -> Result<Vec<Value>> {
             check_name("namespace", text(&metadata["namespace"])).with_context(position)?;
         }
     }
-    Ok(objects)
-}
-
-fn parse(pasted: &str) -> Result<Vec<Value>> {
-    let options = serde_saphyr::options! {
-        budget: serde_saphyr::budget! {
-            max_depth: NESTING_DEPTH,
-            flow_nesting_limit: NESTING_DEPTH,
-            max_recorded_anchor_bytes: REQUEST_BYTES,
-            max_total_scalar_bytes: REQUEST_BYTES,
-        },
-        alias_limits: serde_saphyr::alias_limits! {
-            max_total_replayed_events: 10_000,
-            max_replay_stack_depth: 16,
-            max_alias_expansions_per_anchor: 100,
-        },
-    };
-    let pasted = pasted.strip_prefix('\u{feff}').unwrap_or(pasted);
-    let documents: Vec<Value> = serde_saphyr::from_multiple_with_options(pasted, options)
-        .map_err(yaml_error)
-        .context("failed to parse the text as YAML")?;
-    let (mut objects, mut n_bytes) = (Vec::new(), 0);
-    for document in documents {
-        // Aliases can make values deeper and larger than the text.
-        let size = Size::measure(&document);
-        n_bytes += size.bytes;
-        if size.depth > NESTING_DEPTH || n_bytes > REQUEST_BYTES {
-            bail!("the aliases in the text make it too large or too deeply nested");
-        }
-        manifests::collect(document, "the text", &mut objects)?;
-    }
-    Ok(objects)
+    Ok(manifests)
 }
 
 #[cfg(test)]
@@ -124,14 +90,14 @@ mod tests {
     fn text_as_editors_save_it_is_accepted() {
         let pasted =
             format!("\u{feff}---\n{HEAD}---\n# nothing\n---\n{HEAD}").replace('\n', "\r\n");
-        assert_eq!(parse_manifests(&pasted).unwrap().len(), 2);
+        assert_eq!(parse_manifests(&pasted).unwrap().objects.len(), 2);
     }
 
     #[test]
     fn pasted_text_reads_neither_files_nor_variables() {
         let file = concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml");
         let variable = parse_manifests(&format!("{HEAD}data:\n  a: ${{PATH}}\n")).unwrap();
-        assert_eq!(variable[0]["data"]["a"], "${PATH}");
+        assert_eq!(variable.objects[0]["data"]["a"], "${PATH}");
         let included = parse_manifests(&format!("{HEAD}data:\n  a: !include {file}\n"));
         assert!(!format!("{included:?}").contains("[package]"));
         let compose = format!("services:\n  web:\n    env_file: {file}\n");

@@ -1,7 +1,8 @@
 //! The endpoints `plan` and `apply`.
 
 use anyhow::Result;
-use kontiki_actions::plan::{Forecast, Plan};
+use kontiki_actions::apply::{self, Applied};
+use kontiki_actions::plan::{Action, Forecast, Plan};
 use kontiki_base::status::Reason;
 use kontiki_client::error::{reason_of, with_reason};
 use kontiki_client::objects::ObjectClient;
@@ -32,12 +33,17 @@ pub struct ApplyRequest {
 pub async fn plan(client: &ObjectClient, request: PlanRequest) -> Result<Value> {
     let namespace = input::namespace(client, request.namespace)?;
     let manifests = input::parse_manifests(&request.text)?;
-    let plan = Plan::new(client, &manifests, &namespace).await;
-    let mut plan = plan.map_err(blame_schema_errors_on_text)?;
+    let mut plan = Plan::new(client, &manifests.objects, &namespace).await?;
     for change in &mut plan.changes {
+        if let (Action::Rejected(reason), true) = (&change.action, change.is_malformed) {
+            return Err(with_reason(
+                Reason::Invalid,
+                format!("{}: {reason}", change.title),
+            ));
+        }
         change.differences = abridge(std::mem::take(&mut change.differences));
     }
-    let mut notes = Vec::new();
+    let mut notes = manifests.warnings;
     let forecast = Forecast::predict(client, &plan.changes, MAX_POD_BYTES, &mut notes).await;
     // A viewer who may not list nodes still sees the changes.
     let forecast = forecast.unwrap_or_else(|error| {
@@ -49,34 +55,24 @@ pub async fn plan(client: &ObjectClient, request: PlanRequest) -> Result<Value> 
     Ok(answer)
 }
 
-/// Like upstream, the API reports an unknown field or a wrong type as an internal error, although the text is at fault.
-fn blame_schema_errors_on_text(error: anyhow::Error) -> anyhow::Error {
-    let message = format!("{error:#}");
-    if message.starts_with("failed to create typed patch object") {
-        with_reason(Reason::Invalid, message.trim_end_matches(" (500)"))
-    } else {
-        error
-    }
-}
-
-pub async fn apply(client: &mut ObjectClient, request: ApplyRequest) -> Result<Value> {
+pub async fn apply(client: &ObjectClient, request: ApplyRequest) -> Result<Value> {
     let namespace = input::namespace(client, request.namespace)?;
     let manifests = input::parse_manifests(&request.text)?;
-    let mut applied = Vec::new();
-    let report =
-        |name: &str, outcome: &str| applied.push(json!({"object": name, "outcome": outcome}));
+    let (mut applied, mut errors) = (Vec::new(), Vec::new());
+    let report = |Applied { name, outcome, .. }| match outcome {
+        Ok(outcome) => applied.push(json!({"object": name, "outcome": outcome})),
+        Err(error) => errors.push(format!("{name}: {error:#}")),
+    };
     let index = Some(request.index.as_str());
-    let outcome =
-        kontiki_actions::apply::apply(client, &manifests, &namespace, index, report).await;
-    match outcome {
+    match apply::apply(client, &manifests.objects, &namespace, index, report).await {
         Err(error) if applied.is_empty() && reason_of(&error) == Reason::Conflict => {
             let message =
                 "the objects have changed since the plan, so nothing was applied; plan again";
-            Err(with_reason(Reason::Conflict, message))
+            return Err(with_reason(Reason::Conflict, message));
         }
-        outcome => {
-            let error = outcome.err().map(|error| format!("{error:#}"));
-            Ok(json!({"applied": applied, "error": error}))
-        }
+        Err(error) => errors.push(format!("{error:#}")),
+        Ok(()) => {}
     }
+    let error = (!errors.is_empty()).then(|| errors.join("; "));
+    Ok(json!({"applied": applied, "error": error}))
 }
