@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "test helpers may panic")]
 
+mod apply;
 mod backups;
 mod bad_input;
 mod bench;
