@@ -86,13 +86,14 @@ impl Consensus {
         let address = listener
             .local_addr()
             .map_err(|e| StartError::Network(e.to_string()))?;
-        let client = grpc::Client::new(&config.cluster_id, Arc::clone(&keys));
-        let transport = Arc::new(client?);
-        let mut consensus = Self::start_with(config, transport).await?;
+        let (disk, dir) = files::open(&config)?;
+        let client = grpc::Client::new(&config.cluster_id, Arc::clone(&keys), dir.clone());
+        let mut consensus = Self::start_with_disk(config, Arc::new(client?), disk).await?;
         replica_ids::serve(&consensus);
         let server = grpc::Server {
             cluster_id: consensus.replica.config.cluster_id.clone(),
             inbound: consensus.inbound(),
+            dir,
         };
         let stopping = consensus.replica.stopping.subscribe_unordered();
         spawn(
@@ -113,7 +114,7 @@ impl Consensus {
         config: Config,
         transport: Arc<dyn Transport>,
     ) -> Result<Self, StartError> {
-        let disk = files::open(&config)?;
+        let (disk, _) = files::open(&config)?;
         Self::start_with_disk(config, transport, disk).await
     }
 
@@ -126,6 +127,7 @@ impl Consensus {
         let redirects = Arc::new(Redirects::new(transport));
         let (replica, readers) = start::replica(config, redirects.clone(), disk).await?;
         let addresses = Addresses::serve(&replica, redirects);
+        crate::format::serve(&replica);
         let leader_duties = leader_duties::run(Arc::clone(&replica));
         start::until_stopped(&replica, TaskKind::Housekeeping, leader_duties);
         Ok(Self {

@@ -1,6 +1,6 @@
 //! The errors of this crate. The documentation of each variant says whether a retry makes sense.
 
-use kontiki_replication::ReplicaId;
+use kontiki_replication::{ProposeError, ReplicaId};
 
 /// A replica could not start.
 #[derive(Debug, thiserror::Error)]
@@ -38,6 +38,21 @@ pub enum MembershipError {
     /// The change may still complete; check the members before retrying.
     #[error("timed out: {0}")]
     Timeout(String),
+}
+
+/// Why a cluster stays at its data format. A later attempt may succeed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum FormatError {
+    #[error("replica {0} runs an older version, or its upgrade is not finished")]
+    NotOffered(ReplicaId),
+    #[error("replica {0} does not answer ({1}); start it, or remove it from the cluster")]
+    Unreachable(ReplicaId, String),
+    #[error("replica {0} cannot record the format: {1}")]
+    Storage(ReplicaId, String),
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
 }
 
 /// A replica could not announce its addresses to the cluster.

@@ -121,7 +121,7 @@ pub(crate) async fn change_as_leader(replica: &Replica, change: &Change) -> Repl
 }
 
 /// Takes the lock that allows one change at a time, and waits until the previous change is committed.
-async fn begin_change(replica: &Replica) -> Result<MutexGuard<'_, ()>, MembershipError> {
+pub(crate) async fn begin_change(replica: &Replica) -> Result<MutexGuard<'_, ()>, MembershipError> {
     let lock = replica
         .membership_change
         .try_lock()

@@ -146,7 +146,7 @@ pub fn recover_with(
         membership: types::encode(&types::single_voter(id, node, last)).into(),
     };
     let snapshot = state.snapshot();
-    let objects = snapshot.objects().cloned();
+    let objects = snapshot.stored().cloned();
     archive::init_data_dir(&dir, &meta, last, objects.collect(), id)?;
     Ok(summary)
 }

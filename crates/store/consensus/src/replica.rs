@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -45,6 +45,8 @@ pub(crate) struct Replica {
     pub disk_full: AtomicBool,
     /// Whether this replica may vote and respond to others (see `replica_ids`).
     pub admitted: AtomicBool,
+    /// The newest data format that this replica would agree to (see `format`).
+    pub offered_format: AtomicU32,
     pub membership_change: tokio::sync::Mutex<()>,
     /// Replicas whose connections broke; `fast_failover` checks whether the leader is among them.
     pub broken: mpsc::Sender<ReplicaId>,

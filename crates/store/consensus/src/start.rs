@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -92,6 +92,7 @@ async fn start(
         stopping: watch::Sender::new(false),
         disk_full: AtomicBool::new(false),
         admitted: AtomicBool::new(false),
+        offered_format: AtomicU32::new(kontiki_state::format::FIRST),
         membership_change: tokio::sync::Mutex::new(()),
         broken,
     });

@@ -1,16 +1,17 @@
 //! The format of log entries. An entry knows nothing about Kubernetes kinds: an operation consists of a key, a precondition and
 //! bytes.
 //!
-//! Entries are persisted and sent between replicas, so variants and fields may only be appended. `tests/golden/state-v1-*.bin`
+//! Entries are persisted and sent between replicas, so variants and fields may only be appended. `tests/golden/state-*.bin`
 //! contains entries that must stay readable forever.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use kontiki_base::limits;
 use kontiki_base::resources::ResourceId;
 use serde::{Deserialize, Serialize};
 
+use crate::history::Attribution;
 use crate::{DecodeError, Header, Key, Revision, Term, wire};
 
 /// Conditions on the stored object. If none is set, the object only has to exist.
@@ -77,7 +78,16 @@ pub enum Op {
         /// Also fail if the object is being deleted.
         not_deleting: bool,
     },
+    /// Records another operation of the same proposal in the history. Never fails. Since format 2.
+    Attribute(Attribution),
+    /// Removes the changes from before this time from the history. Never fails. Since format 2.
+    Expire {
+        before_unix_ms: u64,
+    },
 }
+
+/// The key of an operation that is about the history as a whole.
+static HISTORY: LazyLock<Key> = LazyLock::new(|| Key::new(CONFIGURATION, "", "history"));
 
 impl Op {
     pub fn key(&self) -> &Key {
@@ -85,13 +95,18 @@ impl Op {
             Op::Create { key, .. }
             | Op::Update { key, .. }
             | Op::Delete { key, .. }
-            | Op::Check { key, .. } => key,
+            | Op::Check { key, .. }
+            | Op::Attribute(Attribution { key, .. }) => key,
+            Op::Expire { .. } => &HISTORY,
         }
     }
 
     /// Whether the operation may change its object.
     pub fn writes(&self) -> bool {
-        !matches!(self, Op::Check { .. })
+        matches!(
+            self,
+            Op::Create { .. } | Op::Update { .. } | Op::Delete { .. }
+        )
     }
 
     /// Upper bound of the encoded size. This must include every string whose length clients control.
@@ -104,6 +119,8 @@ impl Op {
                 pre, header, bytes, ..
             } => pre.size_bytes() + header.size_bytes() + bytes.len(),
             Op::Delete { pre, .. } | Op::Check { pre, .. } => pre.size_bytes(),
+            Op::Attribute(attribution) => attribution.size_bytes(),
+            Op::Expire { .. } => 0,
         };
         key_bytes + payload_bytes
     }
@@ -261,4 +278,4 @@ impl Command {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -5,11 +5,13 @@
 //! and generated names are therefore part of the entry. An entry passes through the modules in this order: `command` (its
 //! format) → `machine` (applies it) → `tree` and `snapshot` (copy-on-write objects and indexes) → `ring` (recent events for
 //! watches) → `store` (the handle through which the rest of a replica reads and watches). `relay` holds the recent events of a
-//! store in another process.
+//! store in another process. `history` keeps the changes that users made, and `format` says what all replicas can read.
 //!
 //! Not here: tokio, a clock, randomness, disk, Kubernetes kinds, and objects stored as `serde_json::Value`.
 
 pub mod command;
+pub mod format;
+pub mod history;
 mod interest;
 mod intern;
 mod key;

@@ -13,6 +13,7 @@ use kontiki_base::resources::ResourceId;
 
 use self::evaluate::Effect;
 use crate::command::CONFIGURATION;
+use crate::history::{Attributions, Change, Ledger};
 use crate::ring::Rings;
 use crate::{
     Command, Event, EventKind, Header, Key, LogIndex, Object, Op, OpResult, Precondition, Proposal,
@@ -24,6 +25,7 @@ use crate::{
 pub struct State {
     pub(crate) current: Snapshot,
     rings: Rings,
+    ledger: Ledger,
 }
 
 /// The position of a state, which storage saves together with the objects.
@@ -44,9 +46,9 @@ pub struct StatePosition {
 pub struct Applied {
     /// The results of each proposal, by operation. Empty for `Compact`; a single one for `Configure`.
     pub results: Vec<Vec<OpResult>>,
-    /// Objects to store: the latest revision of each object that was written and still exists.
+    /// Objects to store: the latest revision of each object that was written and still exists, and new records of the history.
     pub puts: Vec<Arc<Object>>,
-    /// Keys to delete: objects that no longer exist.
+    /// Keys to delete: objects and records that no longer exist.
     pub deletes: Vec<Key>,
     /// The position after this entry, which storage must save atomically with the objects.
     pub position: StatePosition,
@@ -64,7 +66,7 @@ impl State {
         Self::default()
     }
 
-    /// Builds a state from stored objects. There are no events before its revision.
+    /// Builds a state from stored objects, including the records of the history. There are no events before its revision.
     pub fn load(
         position: StatePosition,
         objects: impl IntoIterator<Item = Object>,
@@ -91,6 +93,12 @@ impl State {
                     "{} has revision {found}, which is after {revision}",
                     object.key
                 )));
+            }
+            if Change::is_record(&object) {
+                let change = Change::from_record(object);
+                let change = change.map_err(|error| LoadError(error.to_string()))?;
+                state.ledger.insert(&mut state.current, change);
+                continue;
             }
             if state.current.get(&object.key).is_some() {
                 return Err(LoadError(format!("{} is stored twice", object.key)));
@@ -145,7 +153,13 @@ impl State {
         events
             .iter()
             .for_each(|event| self.rings.push(event.clone()));
-        let (puts, deletes) = changes(&events);
+        let (mut puts, mut deletes) = changes(&events);
+        for (key, record) in self.ledger.take_unsaved() {
+            match record {
+                Some(record) => puts.push(record),
+                None => deletes.push(key),
+            }
+        }
         Applied {
             results,
             puts,
@@ -205,17 +219,23 @@ impl State {
         if fence.is_some_and(|fence| fence != term) {
             return vec![OpResult::Fenced { term }; ops.len()];
         }
+        let attributions = Attributions::of(&ops);
         if atomic {
-            return self.transaction(ops, events);
+            return self.transaction(ops, &attributions, events);
         }
         let apply = |op| {
             let effect = self.evaluate(op);
-            self.write(effect, events)
+            self.write(effect, &attributions, events)
         };
         ops.into_iter().map(apply).collect()
     }
 
-    fn transaction(&mut self, ops: Vec<Op>, events: &mut Vec<Event>) -> Vec<OpResult> {
+    fn transaction(
+        &mut self,
+        ops: Vec<Op>,
+        attributions: &Attributions,
+        events: &mut Vec<Event>,
+    ) -> Vec<OpResult> {
         let mut written = BTreeSet::new();
         let evaluate = |op: Op| {
             if op.writes() && !written.insert(op.key().clone()) {
@@ -237,14 +257,23 @@ impl State {
         }
         effects
             .into_iter()
-            .map(|effect| self.write(effect, events))
+            .map(|effect| self.write(effect, attributions, events))
             .collect()
     }
 
-    fn write(&mut self, effect: Effect, events: &mut Vec<Event>) -> OpResult {
+    fn write(
+        &mut self,
+        effect: Effect,
+        attributions: &Attributions,
+        events: &mut Vec<Event>,
+    ) -> OpResult {
         let revision = self.current.revision + 1;
         let (kind, object, previous) = match effect {
             Effect::Keep(result) | Effect::Fail(result) => return result,
+            Effect::Expire(before_unix_ms) => {
+                self.ledger.expire(&mut self.current, before_unix_ms);
+                return self.done_without_object();
+            }
             Effect::Create(draft) => (
                 EventKind::Added,
                 draft.into_object(revision, revision),
@@ -261,18 +290,28 @@ impl State {
                 Some(previous),
             ),
         };
-        let object = Arc::new(object);
+        let attribution = attributions.find(&object.key);
+        let creator = match (&previous, attribution) {
+            (None, attribution) => attribution.map(|it| Arc::clone(&it.user)),
+            (Some(previous), None) => previous.creator.clone(),
+            (Some(_), Some(_)) => None,
+        };
+        let object = Arc::new(object.with_creator(creator));
         match (kind, &previous) {
             (EventKind::Deleted, Some(previous)) => self.current.remove(previous),
             (_, previous) => self.current.put(&object, previous.as_deref()),
         }
         self.current.revision = revision;
-        events.push(Event {
+        let event = Event {
             revision,
             kind,
             object: Arc::clone(&object),
             previous,
-        });
+        };
+        if let Some(attribution) = attribution {
+            self.ledger.record(&mut self.current, attribution, &event);
+        }
+        events.push(event);
         OpResult::Done {
             revision,
             object: Some(object),
@@ -300,7 +339,7 @@ impl State {
             },
         };
         let effect = self.evaluate(op);
-        self.write(effect, events)
+        self.write(effect, &Attributions::default(), events)
     }
 }
 

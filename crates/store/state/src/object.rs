@@ -23,7 +23,10 @@ use self::content::Content;
 pub use self::members::JsonMembers;
 pub use self::splice::find_member;
 use self::typed::TypedValues;
-use crate::{DecodeError, Header, Key, Revision, wire};
+use crate::{DecodeError, Header, Key, Revision, strings, wire};
+
+/// The version of an encoded object that is followed by its creator. Since format 2.
+const WITH_CREATOR: u8 = 2;
 
 /// One revision of one object; immutable, shared by snapshots, rings and readers.
 pub struct Object {
@@ -34,6 +37,8 @@ pub struct Object {
     pub created: Revision,
     /// Metadata that is available without decoding the bytes.
     pub header: Header,
+    /// The user who created the object, until a change of it is recorded in the history, which then keeps the name.
+    pub creator: Option<Arc<str>>,
     content: Content,
     /// CRC-32 of key, header and bytes.
     checksum: u32,
@@ -70,6 +75,9 @@ struct Stored {
     bytes: Bytes,
 }
 
+#[derive(Deserialize)]
+struct Creator(#[serde(deserialize_with = "strings::interned")] Arc<str>);
+
 impl Object {
     /// An object that is only needed for a moment, such as a converted one. `bytes` are canonical JSON without
     /// `resourceVersion`.
@@ -104,6 +112,11 @@ impl Object {
         let (key, header) = (self.key.clone(), self.header.clone());
         let content = self.content.clone();
         Self::from_content(key, revision, self.created, header, content, self.checksum)
+            .with_creator(self.creator.clone())
+    }
+
+    pub(crate) fn with_creator(self, creator: Option<Arc<str>>) -> Self {
+        Self { creator, ..self }
     }
 
     fn from_content(
@@ -123,6 +136,7 @@ impl Object {
             revision,
             created,
             header,
+            creator: None,
             content,
             checksum,
             splice: AtomicU32::new(0),
@@ -220,28 +234,43 @@ impl Object {
             header: &self.header,
             bytes: &self.bytes(),
         };
-        wire::encode(&stored, self.size_bytes() + self.header.size_bytes() + 256)
+        let size_hint = self.size_bytes() + self.header.size_bytes() + 256;
+        let Some(creator) = &self.creator else {
+            return wire::encode(&stored, size_hint);
+        };
+        let mut encoded = wire::encode(&(stored, creator), size_hint + creator.len());
+        encoded[0] = WITH_CREATOR;
+        encoded
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        let (stored, creator) = match bytes {
+            [WITH_CREATOR, body @ ..] => {
+                let (stored, Creator(creator)) = wire::decode_body(body)?;
+                (stored, Some(creator))
+            }
+            _ => (wire::decode(bytes)?, None),
+        };
         let Stored {
             key,
             revision,
             created,
             header,
             bytes,
-        } = wire::decode(bytes)?;
+        } = stored;
         if created > revision || revision == 0 {
             let reason = format!("{key}: created at {created}, but its revision is {revision}");
             return Err(DecodeError::Invalid(reason));
         }
-        Ok(Self::stored(key, revision, created, header, bytes))
+        Ok(Self::stored(key, revision, created, header, bytes).with_creator(creator))
     }
 
     /// A hash of the whole object, which is the same on all replicas.
     pub fn digest(&self) -> u64 {
         let revisions = mix(self.revision.rotate_left(32) ^ mix(self.created));
-        mix(u64::from(self.checksum) ^ revisions)
+        let creator = self.creator.as_deref().map(str::as_bytes);
+        let creator = u64::from(creator.map_or(0, crc32fast::hash)) << 32;
+        mix((u64::from(self.checksum) | creator) ^ revisions)
     }
 
     fn splice_offset(&self, bytes: &[u8]) -> Option<usize> {
@@ -295,6 +324,7 @@ impl PartialEq for Object {
             && self.created == other.created
             && self.key == other.key
             && self.header == other.header
+            && self.creator == other.creator
             && self.has_bytes(&other.bytes())
     }
 }

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use imbl::{OrdMap, OrdSet};
 use kontiki_base::resources::ResourceId;
 
+use crate::history::Change;
 use crate::tree::{Indexed, Path, PathRef, Tree, lookup};
 use crate::{INDEXED_FIELDS, Key, LogIndex, Object, Revision, Term};
 
@@ -16,11 +17,13 @@ use crate::{INDEXED_FIELDS, Key, LogIndex, Object, Revision, Term};
 pub struct Snapshot {
     pub(crate) trees: OrdMap<ResourceId, Tree>,
     pub(crate) owners: OrdSet<Indexed<Key>>,
+    /// The history, by object and revision.
+    pub(crate) changes: OrdMap<(Key, Revision), Arc<Change>>,
     pub(crate) revision: Revision,
     pub(crate) compacted: Revision,
     pub(crate) index: LogIndex,
     pub(crate) term: Term,
-    /// Wrapping sum of the hashes of all objects. It does not depend on their order, and every write updates it.
+    /// Wrapping sum of the hashes of all objects and changes. It does not depend on their order, and every write updates it.
     pub(crate) digest: u64,
 }
 

@@ -5,7 +5,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The version that this build writes.
+/// The version of everything but objects that have a creator.
 pub(crate) const VERSION: u8 = 1;
 
 /// A command, result or object cannot be decoded, or exceeds a limit.
@@ -14,7 +14,7 @@ pub enum DecodeError {
     #[error("no bytes to decode")]
     Empty,
     /// Written by a newer build.
-    #[error("encoding version {0} is unknown: this build reads version 1")]
+    #[error("encoding version {0} is unknown to this build")]
     Version(u8),
     #[error("{size_bytes} bytes exceed the limit of {limit_bytes}")]
     TooLarge {
@@ -49,6 +49,11 @@ pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError
     if version != VERSION {
         return Err(DecodeError::Version(version));
     }
+    decode_body(body)
+}
+
+/// Decodes what follows the version byte.
+pub(crate) fn decode_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, DecodeError> {
     let (value, rest) = postcard::take_from_bytes(body)
         .map_err(|error| DecodeError::Malformed(error.to_string()))?;
     if rest.is_empty() {

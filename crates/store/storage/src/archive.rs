@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_base::limits::SNAPSHOT_CHUNK_BYTES;
 use kontiki_state::resource_set::ResourceSet;
-use kontiki_state::{Object, StatePosition};
+use kontiki_state::{Object, StatePosition, format};
 use serde::{Deserialize, Serialize};
 
 use crate::snapshot::IncomingSnapshot;
@@ -183,6 +183,7 @@ pub fn init_data_dir(
     objects: Vec<Arc<Object>>,
     replica_id: u64,
 ) -> Result<(), Error> {
+    dir.raise_format(format::of(&objects))?;
     StateStore::create(dir, meta, objects)?;
     begin_log(dir, applied, replica_id)
 }

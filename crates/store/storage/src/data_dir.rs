@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! identity      cluster and replica, written once
-//! format        version of the on-disk format, checked on upgrade and rollback
+//! format        the newest data format that the directory may contain; older versions refuse to open it
 //! log/          RocksDB: entries and vote
 //! watermark     the last acknowledged entry and the committed index; separate from the log, to detect a lost tail
 //! state/        generations of the state database and a pointer to the one in use
@@ -10,15 +10,13 @@
 //! ```
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use kontiki_state::format::{self, Format};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::{Encryptor, Error, files};
-
-/// The format that this version writes. It can read this one and all earlier ones, as `tests/golden` shows. Increase it
-/// together with the first change that the previous version cannot read, so that a downgrade is refused instead of failing
-/// later.
-const FORMAT: u32 = 1;
 
 /// The replica that a directory belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -32,15 +30,22 @@ pub struct Identity {
 pub struct DataDir {
     root: PathBuf,
     encryptor: Encryptor,
+    /// The content of the file `format`.
+    format: Arc<Mutex<Format>>,
 }
 
 impl DataDir {
-    /// Opens or creates the directory of a replica. Fails if it belongs to another replica.
-    pub fn open(root: &Path, identity: &Identity) -> Result<Self, Error> {
-        let dir = Self {
+    fn new(root: &Path) -> Self {
+        Self {
             root: root.to_owned(),
             encryptor: Encryptor::disabled(),
-        };
+            format: Arc::new(Mutex::new(format::FIRST)),
+        }
+    }
+
+    /// Opens or creates the directory of a replica. Fails if it belongs to another replica.
+    pub fn open(root: &Path, identity: &Identity) -> Result<Self, Error> {
+        let dir = Self::new(root);
         files::make_dir(root)?;
         match dir.identity()? {
             Some(found) if found == *identity => {}
@@ -53,8 +58,8 @@ impl DataDir {
             }
             None => dir.claim(identity)?,
         }
-        if dir.check_format()? != Some(FORMAT) {
-            files::replace(&root.join("format"), format!("{FORMAT}\n").as_bytes())?;
+        if dir.read_format()?.is_none() {
+            dir.write_format(format::FIRST)?;
         }
         files::make_dir(&dir.snapshots())?;
         Ok(dir)
@@ -71,11 +76,8 @@ impl DataDir {
 
     /// Opens an existing directory, and returns which replica it belongs to.
     pub fn open_existing(root: &Path) -> Result<(Self, Identity), Error> {
-        let dir = Self {
-            root: root.to_owned(),
-            encryptor: Encryptor::disabled(),
-        };
-        dir.check_format()?;
+        let dir = Self::new(root);
+        dir.read_format()?;
         let identity = dir.identity()?;
         let identity =
             identity.ok_or_else(|| Error::damaged(root, "not a replica's data directory"))?;
@@ -113,8 +115,39 @@ impl DataDir {
         self.root.join("snapshots")
     }
 
+    /// The newest format that the directory may contain.
+    pub fn format(&self) -> Format {
+        *self.format.lock()
+    }
+
+    /// Allows data of a format in the directory, and so locks out older versions for good. Fails if this version is one of them.
+    pub fn raise_format(&self, to: Format) -> Result<(), Error> {
+        self.check_readable(to)?;
+        let mut format = self.format.lock();
+        if to > *format {
+            self.write_format(to)?;
+            *format = to;
+        }
+        Ok(())
+    }
+
+    fn write_format(&self, format: Format) -> Result<(), Error> {
+        files::replace(&self.root.join("format"), format!("{format}\n").as_bytes())
+    }
+
+    fn check_readable(&self, found: Format) -> Result<(), Error> {
+        if found > format::NEWEST {
+            return Err(Error::NewerFormat {
+                path: self.root.clone(),
+                found,
+                known: format::NEWEST,
+            });
+        }
+        Ok(())
+    }
+
     /// Reads the format; `None` if the directory is new, or older than the first numbered format.
-    fn check_format(&self) -> Result<Option<u32>, Error> {
+    fn read_format(&self) -> Result<Option<Format>, Error> {
         let path = self.root.join("format");
         let Some(content) = files::read(&path)? else {
             return Ok(None);
@@ -122,13 +155,8 @@ impl DataDir {
         let text = String::from_utf8_lossy(&content);
         let found = text.trim().parse();
         let found = found.map_err(|_| Error::damaged(&path, "not a number"))?;
-        if found > FORMAT {
-            return Err(Error::NewerFormat {
-                path: self.root.clone(),
-                found,
-                known: FORMAT,
-            });
-        }
+        self.check_readable(found)?;
+        *self.format.lock() = found;
         Ok(Some(found))
     }
 
@@ -173,13 +201,17 @@ mod tests {
             cluster_id: "c".into(),
             replica_id: 1,
         };
-        DataDir::open(temp.path(), &one).unwrap();
+        let dir = DataDir::open(temp.path(), &one).unwrap();
         let format = temp.path().join("format");
         assert_eq!(std::fs::read_to_string(&format).unwrap(), "1\n");
-        std::fs::write(&format, "2\n").unwrap();
+        dir.raise_format(2).unwrap();
+        dir.raise_format(1).unwrap();
+        assert!(dir.raise_format(3).is_err());
+        assert_eq!(DataDir::open(temp.path(), &one).unwrap().format(), 2);
+        std::fs::write(&format, "3\n").unwrap();
         let refused = DataDir::open(temp.path(), &one).unwrap_err().to_string();
         assert!(
-            refused.contains("format 2, this build knows up to 1"),
+            refused.contains("format 3, this build knows up to 2"),
             "{refused}"
         );
         assert!(DataDir::open_existing(temp.path()).is_err());

@@ -34,14 +34,15 @@ pub(crate) struct Files {
 }
 
 /// Opens or creates the data directory of a replica.
-pub(crate) fn open(config: &Config) -> Result<Disk, StartError> {
+pub(crate) fn open(config: &Config) -> Result<(Disk, DataDir), StartError> {
     let identity = Identity {
         cluster_id: config.cluster_id.clone(),
         replica_id: config.replica_id,
     };
     let open_dir = || {
         let encryptor = Encryptor::open(&config.encryption)?;
-        load(DataDir::open(&config.data_dir, &identity)?.with_encryptor(encryptor))
+        let dir = DataDir::open(&config.data_dir, &identity)?.with_encryptor(encryptor);
+        load(dir.clone()).map(|disk| (disk, dir))
     };
     open_dir().map_err(|error| StartError::Storage(error.to_string()))
 }
@@ -52,6 +53,7 @@ pub(crate) fn load(dir: DataDir) -> Result<Disk, Box<dyn std::error::Error + Sen
     let state = StateStore::open(&dir)?;
     let meta = state.meta();
     let store = Store::new(State::load(meta.position, state.objects()?)?);
+    dir.raise_format(store.snapshot().format())?;
     let snapshot = SnapshotDir::newest(&dir)?.map(shared);
     // Saved only after everything could be read: a new keyring must not replace a missing one that the data needs.
     let encryptor = dir.encryptor().clone();

@@ -16,6 +16,8 @@ use hyper_util::rt::TokioIo;
 use kontiki_base::{limits, trace};
 use kontiki_proto::raft as proto;
 use kontiki_replication::{CallError, CallStream, ReplicaId};
+use kontiki_state::format;
+use kontiki_storage::DataDir;
 use parking_lot::Mutex;
 use proto::install_snapshot_request::Part;
 use proto::peer_service_client::PeerServiceClient;
@@ -29,6 +31,7 @@ use tonic::{Code, Status};
 
 use super::exchange::Exchange;
 use super::tls::{self, Keys};
+use super::{CLUSTER, FORMAT_SEPARATOR};
 use crate::StartError;
 use crate::disk::Snapshot;
 use crate::transport::{Messages, Peer, Request, RequestKind, Transport, TransportError};
@@ -52,6 +55,7 @@ enum Traffic {
 pub(crate) struct Client {
     cluster_id: MetadataValue<Ascii>,
     keys: Arc<Keys>,
+    dir: DataDir,
     connections: Mutex<HashMap<(Peer, Traffic), Connection>>,
     /// Raft's runtime. Connections run on it, whichever task opens them.
     runtime: Handle,
@@ -70,13 +74,14 @@ struct Connection {
 struct NotConnected(String);
 
 impl Client {
-    pub(crate) fn new(cluster_id: &str, keys: Arc<Keys>) -> Result<Self, StartError> {
+    pub(crate) fn new(cluster_id: &str, keys: Arc<Keys>, dir: DataDir) -> Result<Self, StartError> {
         let invalid =
             |_| StartError::Config(format!("cluster id {cluster_id:?} must be printable ASCII"));
         let cluster_id = cluster_id.parse().map_err(invalid)?;
         Ok(Self {
             cluster_id,
             keys,
+            dir,
             connections: Mutex::default(),
             runtime: Handle::current(),
         })
@@ -113,6 +118,20 @@ impl Client {
         }
         request
     }
+
+    /// A request that only a replica accepts which can read everything on this one's disk.
+    fn with_format<T>(&self, message: T) -> tonic::Request<T> {
+        let mut request = self.with_metadata(message);
+        let format = self.dir.format();
+        if format > format::FIRST {
+            let suffix = format!("{FORMAT_SEPARATOR}{format}");
+            let value = [self.cluster_id.as_encoded_bytes(), suffix.as_bytes()].concat();
+            let value = MetadataValue::<Ascii>::try_from(&value[..]);
+            let value = value.expect("both parts are printable");
+            request.metadata_mut().insert(CLUSTER, value);
+        }
+        request
+    }
 }
 
 impl Transport for Client {
@@ -141,7 +160,7 @@ impl Transport for Client {
         if is_frequent && trace::traceparent().is_none() {
             return exchange.send(message, limit).boxed();
         }
-        let message = self.with_metadata(message);
+        let message = self.with_format(message);
         async move {
             match timeout(limit, client.request(message)).await {
                 Ok(Ok(response)) => Ok(response.into_inner().payload),
@@ -158,7 +177,7 @@ impl Transport for Client {
         requests: BoxStream<'static, Bytes>,
     ) -> BoxFuture<'static, Result<Messages, TransportError>> {
         let mut client = self.client(to, Traffic::Raft);
-        let request = self.with_metadata(AppendStream(requests));
+        let request = self.with_format(AppendStream(requests));
         async move {
             let responses = client.stream_append(request).await;
             let responses = responses
@@ -207,7 +226,7 @@ impl Transport for Client {
         });
         let parts = std::iter::once(header).chain(chunks);
         let messages = parts.map(|part| proto::InstallSnapshotRequest { part: Some(part) });
-        let request = self.with_metadata(futures::stream::iter(messages));
+        let request = self.with_format(futures::stream::iter(messages));
         async move {
             let response = timeout(limit, client.install_snapshot(request)).await;
             if let Ok(error) = local_error.try_recv() {

@@ -14,7 +14,7 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::{limits, trace};
 use kontiki_proto::raft as proto;
 use kontiki_replication::{CallError, ReplicaId};
-use kontiki_storage::Manifest;
+use kontiki_storage::{DataDir, Manifest};
 use proto::install_snapshot_request::Part;
 use proto::peer_service_server::{PeerService, PeerServiceServer};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -26,10 +26,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::server::Connected;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::CLUSTER;
 use super::exchange::MAX_IN_FLIGHT;
 use super::foreign_peers::HandshakeFailureLog;
 use super::tls::{self, Keys};
+use super::{CLUSTER, FORMAT_SEPARATOR};
 use crate::StartError;
 use crate::transport::{self, Chunk, Inbound, RequestKind, TransportError};
 
@@ -59,6 +59,7 @@ pub(crate) async fn bind(address: SocketAddr) -> Result<TcpListener, StartError>
 pub(crate) struct Server {
     pub cluster_id: String,
     pub inbound: Arc<dyn Inbound>,
+    pub dir: DataDir,
 }
 
 impl Server {
@@ -100,15 +101,21 @@ impl Server {
         accepting.abort();
     }
 
+    /// Checks the caller, and prepares the data directory for the format that the caller may send.
     fn caller<T>(&self, request: &Request<T>) -> Result<ReplicaId, Status> {
         let cluster = request
             .metadata()
             .get(CLUSTER)
             .and_then(|id| id.to_str().ok());
-        if cluster != Some(self.cluster_id.as_str()) {
-            return Err(Status::permission_denied(
-                "the caller belongs to another cluster",
-            ));
+        let foreign = || Status::permission_denied("the caller belongs to another cluster");
+        let suffix = cluster.and_then(|id| id.strip_prefix(self.cluster_id.as_str()));
+        let suffix = suffix.ok_or_else(foreign)?;
+        if !suffix.is_empty() {
+            let format = suffix.strip_prefix(FORMAT_SEPARATOR);
+            let format = format.and_then(|it| it.parse().ok()).ok_or_else(foreign)?;
+            // This only writes once in the life of a format, so it may block.
+            let raised = self.dir.raise_format(format);
+            raised.map_err(|error| Status::failed_precondition(error.to_string()))?;
         }
         let peer = request.extensions().get::<PeerId>();
         peer.map(|peer| peer.0)

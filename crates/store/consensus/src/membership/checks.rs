@@ -11,9 +11,9 @@ use kontiki_replication::ReplicaId;
 use tokio::time::timeout;
 
 use super::{Change, is_leader, is_voter, probe, voter_sets, wait_caught_up};
-use crate::MembershipError;
 use crate::replica::Replica;
 use crate::transport::Peer;
+use crate::{MembershipError, format};
 
 /// A replica that does not receive the leader's current entries within this time counts as unavailable.
 const LAG_TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,6 +22,7 @@ const LAG_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn check(replica: &Replica, change: &Change) -> Result<(), MembershipError> {
     let mut voters: BTreeSet<ReplicaId> = replica.raft.voter_ids().collect();
     match *change {
+        Change::AddLearner(ref member) => format::check_joiner(replica, member).await,
         Change::Promote(id) if !is_voter(replica, id) => {
             let Some(learner) = replica.peer(id) else {
                 return Ok(());

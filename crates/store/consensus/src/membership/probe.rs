@@ -90,7 +90,7 @@ pub(super) async fn relayed(
 }
 
 /// Makes a unary call. Returns `None` if the callee does not implement the method.
-pub(super) async fn call<A: DeserializeOwned>(
+pub(crate) async fn call<A: DeserializeOwned>(
     transport: &dyn Transport,
     to: &Peer,
     method: &'static str,
@@ -109,7 +109,7 @@ pub(super) async fn call<A: DeserializeOwned>(
 }
 
 /// Registers the handler of a unary method.
-pub(super) fn handle<Q, A, F>(
+pub(crate) fn handle<Q, A, F>(
     replica: &Arc<Replica>,
     method: &'static str,
     response: impl Fn(Arc<Replica>, Q) -> F + Send + Sync + 'static,

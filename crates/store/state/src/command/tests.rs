@@ -61,11 +61,15 @@ fn batch() -> Command {
     }
 }
 
-/// Compares with `tests/golden/state-v1-NAME.bin`. Only `KONTIKI_GOLDEN=write` writes a file that is missing; one that
-/// exists is never rewritten.
 fn golden(name: &str, encoded: &[u8]) -> Vec<u8> {
+    golden_file(&format!("state-v1-{name}.bin"), encoded)
+}
+
+/// Compares with a file in `tests/golden`. Only `KONTIKI_GOLDEN=write` writes a file that is missing; one that
+/// exists is never rewritten.
+pub(crate) fn golden_file(name: &str, encoded: &[u8]) -> Vec<u8> {
     let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../../tests/golden");
-    let path = folder.join(format!("state-v1-{name}.bin"));
+    let path = folder.join(name);
     if !path.exists() && std::env::var_os("KONTIKI_GOLDEN").is_some_and(|value| value == "write") {
         std::fs::write(&path, encoded).unwrap();
     }
@@ -77,7 +81,7 @@ fn golden(name: &str, encoded: &[u8]) -> Vec<u8> {
     });
     assert_eq!(
         stored, encoded,
-        "{name}: version 1 changed; append, or take another version byte"
+        "{name}: the encoding changed; append, or take another version byte"
     );
     stored
 }

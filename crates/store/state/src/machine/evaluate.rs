@@ -20,6 +20,8 @@ pub(super) enum Effect {
     Create(Draft),
     Update(Draft, Arc<Object>),
     Delete(Arc<Object>),
+    /// Removes the changes from before this time from the history.
+    Expire(u64),
     Keep(OpResult),
     Fail(OpResult),
 }
@@ -33,6 +35,11 @@ impl Draft {
 impl State {
     /// Decides the effect of an operation without changing anything.
     pub(super) fn evaluate(&self, op: Op) -> Effect {
+        match op {
+            Op::Attribute(_) => return Effect::Keep(self.done_without_object()),
+            Op::Expire { before_unix_ms } => return Effect::Expire(before_unix_ms),
+            _ => {}
+        }
         let current = match check_preconditions(&op, self.current.get(op.key())) {
             Ok(current) => current,
             Err(refusal) => return Effect::Fail(refusal),
@@ -51,6 +58,14 @@ impl State {
             (Op::Delete { .. }, Some(current)) => Effect::Delete(current),
             (_, Some(current)) => Effect::Keep(done(&current)),
             (_, None) => Effect::Fail(OpResult::NotFound),
+        }
+    }
+
+    /// The result of an operation on the history.
+    pub(super) fn done_without_object(&self) -> OpResult {
+        OpResult::Done {
+            revision: self.current.revision,
+            object: None,
         }
     }
 }
@@ -77,7 +92,7 @@ fn check_preconditions(
     current: Option<Arc<Object>>,
 ) -> Result<Option<Arc<Object>>, OpResult> {
     let (current, pre) = match (op, current) {
-        (Op::Create { .. }, None) => return Ok(None),
+        (Op::Create { .. }, None) | (Op::Attribute(_) | Op::Expire { .. }, _) => return Ok(None),
         (Op::Create { header, .. }, Some(current)) if header.uid == current.header.uid => {
             return Ok(Some(current)); // A retry of the same creation.
         }

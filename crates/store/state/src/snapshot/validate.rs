@@ -36,6 +36,9 @@ impl Snapshot {
                 return Err(format!("a field index of {resource} has a dangling entry"));
             }
         }
+        for change in self.changes() {
+            digest = digest.wrapping_add(change.record().digest());
+        }
         if self.owners.len() != n_owned {
             return Err("the owner index has a dangling entry".into());
         }
