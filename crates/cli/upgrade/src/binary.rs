@@ -63,7 +63,7 @@ impl Digest {
 pub struct Build {
     /// As `kontiki --version` prints it.
     pub version: String,
-    /// The version of the format in which a replica stores its data.
+    /// The newest format of a replica's data that it reads.
     pub store_format: u32,
 }
 

@@ -21,6 +21,9 @@ pub(crate) struct Record {
     pub current: Option<Digest>,
     /// The binary that ran before the last upgrade, which is kept for going back.
     pub previous: Option<Digest>,
+    /// Whether that upgrade has succeeded on all processes.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_finished: bool,
     pub trial: Option<Trial>,
     /// The last trial, if it failed.
     pub failure: Option<Failure>,
@@ -57,6 +60,7 @@ impl Default for Record {
             installed: None,
             current: None,
             previous: None,
+            is_finished: false,
             trial: None,
             failure: None,
         }
@@ -69,6 +73,7 @@ impl Record {
         if let Some(trial) = self.trial.take() {
             self.current = Some(trial.to).filter(|to| *to != trial.installed.sha256);
             self.previous = Some(trial.from);
+            self.is_finished = false;
             self.installed = Some(trial.installed);
         }
     }

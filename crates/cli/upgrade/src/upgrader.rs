@@ -125,6 +125,24 @@ impl Upgrader {
         Err(Error::Restart(supervisor.exec()).into())
     }
 
+    /// Whether an upgrade has brought this process to its binary and may still take it back. Until it has finished, the process
+    /// must write nothing that the previous binary cannot read.
+    pub async fn is_unfinished(self: Arc<Self>) -> bool {
+        let mut files = Arc::clone(&self.files).lock_owned().await;
+        let check = move || self.may_be_taken_back(&mut files);
+        !matches!(tokio::task::spawn_blocking(check).await, Ok(Ok(false)))
+    }
+
+    fn may_be_taken_back(&self, files: &mut Files) -> Result<bool, Error> {
+        let record = files.folder.read()?;
+        if self.is_on_trial || !self.is_enabled || record.previous.is_none() || record.is_finished {
+            return Ok(self.is_on_trial);
+        }
+        // Any other binary has been installed by hand since.
+        let confirmed = record.current.or(record.installed.map(|it| it.sha256));
+        Ok(confirmed == Some(files.running()?))
+    }
+
     /// Answers a request. `is_ready` says whether the process serves.
     pub async fn handle(
         self: Arc<Self>,
@@ -170,6 +188,10 @@ impl Upgrader {
             Action::Receive(part) => response.received_bytes = files.receive(&record, part)?,
             Action::Check(check) => rehearsal::run(&files.verify(&check.sha256.try_into()?)?)?,
             Action::Finish(finish) => {
+                if record.previous.is_some() && !record.is_finished {
+                    record.is_finished = true;
+                    files.folder.write(&record)?;
+                }
                 if finish.install {
                     response.note = files.install(&mut record)?;
                 }

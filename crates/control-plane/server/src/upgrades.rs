@@ -1,13 +1,23 @@
 //! Connects a replica to the service through which `kontiki upgrade` reaches it and the processes that are connected to it.
 
 use futures::FutureExt as _;
+use kontiki_consensus::Consensus;
 use kontiki_grpc::upgrades::OwnHandler;
 use kontiki_upgrade::Upgrader;
 
 /// The handler of requests to this replica, unless it runs within another program.
-pub fn own_handler() -> Option<OwnHandler> {
+pub fn own_handler(consensus: Consensus) -> Option<OwnHandler> {
     let upgrader = Upgrader::current()?;
     Some(Box::new(move |request, is_ready| {
-        upgrader.clone().handle(request, is_ready).boxed()
+        let (upgrader, consensus) = (upgrader.clone(), consensus.clone());
+        async move {
+            let mut response = upgrader.handle(request, is_ready).await;
+            // Whether another binary can take over depends on the data, not on what this one could read.
+            if let Some(status) = &mut response.status {
+                status.store_format = consensus.disk_format();
+            }
+            response
+        }
+        .boxed()
     }))
 }

@@ -50,7 +50,7 @@ pub struct Args {
     /// Allow a version that is older than the running one
     #[arg(long)]
     allow_downgrade: bool,
-    /// Allow a version that converts the replicas' data, after which only the snapshot leads back
+    /// Allow a version with a new data format; once the upgrade has succeeded, only the snapshot leads back
     #[arg(long, conflicts_with = "no_snapshot")]
     allow_format_change: bool,
     /// File or directory for the snapshot that is saved first

@@ -210,3 +210,16 @@ fn shared_binary_is_only_replaced_where_no_package_owns_it() {
     }
     assert_eq!(installed(), new());
 }
+
+#[test]
+fn process_may_be_taken_back_until_the_upgrade_is_finished() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut server = Process::start(dir.path(), "server");
+    let may_be_taken_back = |it: &Process| it.0.may_be_taken_back(&mut it.files()).unwrap();
+    assert!(!may_be_taken_back(&server));
+    server.upgrade();
+    assert!(may_be_taken_back(&server));
+    let finish = Action::Finish(FinishUpgrade { install: false });
+    server.ask(finish).unwrap();
+    assert!(!may_be_taken_back(&server));
+}

@@ -112,7 +112,7 @@ fn obstacle(
             Some("that version cannot read this replica's data; restore a snapshot instead")
         }
         Ordering::Greater if is_replica && !permissions.format_change => Some(
-            "that version converts the data, so the replica could not go back (see --allow-format-change)",
+            "that version has a new data format, so there is no way back after a successful upgrade (see --allow-format-change)",
         ),
         _ if precedence(&binary.build.version) < precedence(&status.version)
             && !permissions.downgrade =>

@@ -6,9 +6,9 @@ use anyhow::Result;
 use kontiki_upgrade::{Build, Upgrader};
 use serde::Deserialize;
 
-/// Describes this binary to whoever searches its file. `storeFormat` must be what replicas write to `store/format`.
+/// Describes this binary to whoever searches its file. `storeFormat` must be the newest format that it reads.
 const MARKER: &str = concat!(
-    r#"kontiki-build:{"storeFormat":1,"version":""#,
+    r#"kontiki-build:{"storeFormat":2,"version":""#,
     env!("KONTIKI_VERSION"),
     "\"}\0"
 );

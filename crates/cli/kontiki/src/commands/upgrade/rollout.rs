@@ -36,10 +36,10 @@ impl Step<'_> {
         widths.fold(16, usize::max)
     }
 
-    /// Whether the process can be taken back to what it ran when this command started.
+    /// Whether the process can be taken back to what it ran when this command started. Replicas keep their data format until
+    /// the upgrade is finished.
     fn is_reversible(&self) -> bool {
-        let keeps_format = self.before.store_format == self.source.binary.build.store_format;
-        self.before.trial_id.is_empty() && (keeps_format || !self.target.is_replica())
+        self.before.trial_id.is_empty()
     }
 }
 
@@ -101,7 +101,7 @@ impl Rollout<'_> {
                 let switched = self.switch(step.target, &step.before.sha256, 0).await;
                 switched.err().map(|failure| failure.to_string())
             } else {
-                Some("it has converted its data, or was upgraded by an earlier run".to_owned())
+                Some("it was upgraded by an earlier run".to_owned())
             };
             n_stuck += usize::from(problem.is_some());
             let result = problem.map_or_else(
