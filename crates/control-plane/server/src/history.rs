@@ -1,0 +1,36 @@
+//! Removes old changes from the history. The state machine has no clock, so the leader tells it when.
+
+use std::time::Duration;
+
+use kontiki_apiserver::history::RETENTION;
+use kontiki_base::clock::SystemClock;
+use kontiki_consensus::Consensus;
+use kontiki_replication::Lane;
+use kontiki_state::{Op, Proposal};
+use tokio::time::sleep;
+
+const PERIOD: Duration = Duration::from_secs(600);
+
+/// Runs until it is aborted, and acts only on the leader.
+pub(crate) async fn expire(consensus: Consensus) {
+    let clock = SystemClock::shared();
+    loop {
+        let earlier_ms = clock.unix_ms();
+        sleep(PERIOD).await;
+        // The earlier of two readings counts, so that a clock that is ahead for a moment removes nothing.
+        let now_ms = earlier_ms.min(clock.unix_ms());
+        let before_unix_ms = now_ms.saturating_sub(RETENTION.as_millis() as u64);
+        let is_leader = consensus.leadership().borrow().is_leader;
+        // A cluster that has changes also has the format that this operation needs.
+        let is_due = || {
+            let snapshot = consensus.store().snapshot();
+            snapshot.changes().any(|it| it.unix_ms < before_unix_ms)
+        };
+        if is_leader && is_due() {
+            let proposal = Proposal::batch(vec![Op::Expire { before_unix_ms }]);
+            if let Err(error) = consensus.propose(proposal, Lane::System).await {
+                tracing::warn!(%error, "failed to remove old changes from the history");
+            }
+        }
+    }
+}
