@@ -17,6 +17,7 @@ mod components;
 mod errors;
 pub mod extensions;
 mod flow_control;
+pub mod history;
 mod kinds;
 mod nodes;
 mod patch;

@@ -3,6 +3,7 @@
 pub mod aggregation;
 pub mod audit;
 pub mod dispatch;
+pub mod history;
 pub mod layers;
 pub mod logs;
 pub mod resource;

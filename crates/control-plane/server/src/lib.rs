@@ -8,7 +8,9 @@ pub mod authority;
 pub mod backup;
 mod components;
 mod directory;
+mod format;
 pub mod gateway;
+mod history;
 mod identity;
 mod listen;
 mod local_requests;
@@ -177,6 +179,8 @@ impl Replica {
         });
         let renewal = renew::run(config, authorities, cert, consensus.clone(), api);
         let mut housekeeping = vec![
+            spawn(TaskKind::Housekeeping, format::run(consensus.clone())),
+            spawn(TaskKind::Housekeeping, history::expire(consensus.clone())),
             spawn(TaskKind::Housekeeping, extensions),
             spawn(TaskKind::Housekeeping, promoting),
             spawn(TaskKind::Housekeeping, tracking),
@@ -253,7 +257,7 @@ fn all_routers(
         contact.clone(),
         dispatcher.is_stopping(),
         joins.clone(),
-        upgrades::own_handler(),
+        upgrades::own_handler(consensus.clone()),
     );
     let grpc = kontiki_grpc::routes(
         api.clone(),

@@ -260,7 +260,7 @@ fn merge_ops(staged: &[Staged]) -> (Vec<Op>, Vec<usize>) {
     let mut ops = Vec::new();
     let mut origins = Vec::new();
     for (op, idx) in all() {
-        if op.writes() || checked.insert(op.key()) {
+        if !matches!(op, Op::Check { .. }) || checked.insert(op.key()) {
             ops.push(op.clone());
             origins.push(idx);
         }

@@ -68,6 +68,7 @@ impl ApiServer {
                 .await?,
         );
         validate_binding(&pod.name, &binding)?;
+        let pod = &pod.clone().with(kontiki_scheme::kind::Subresource::Binding);
         for _ in 0..limits::UPDATE_RETRIES {
             let stored = self.find_or_catch_up(context, pod).await?;
             let ops = self

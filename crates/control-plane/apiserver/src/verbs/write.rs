@@ -71,8 +71,9 @@ impl ApiServer {
         &self,
         context: &Context,
         target: &Target,
-        ops: Vec<Op>,
+        mut ops: Vec<Op>,
     ) -> Result<OpResult, Status> {
+        ops.extend(self.attribution(context, target, &ops[0]));
         let results = self
             .propose(context, &ops, lane(context, &target.kind))
             .await?;

@@ -9,6 +9,7 @@ mod create_verb;
 mod custom_resources;
 mod delete_verb;
 mod eviction;
+mod history;
 mod list_verb;
 mod namespace_policies;
 mod node_authorization;

@@ -10,7 +10,7 @@ use kontiki_base::status::{Reason, Status};
 
 use crate::discovery::{aggregated, openapi, openid, version};
 use crate::encoding::respond::{self, Response};
-use crate::handlers::{aggregation, resource};
+use crate::handlers::{aggregation, history, resource};
 use crate::routing::query::Query;
 use crate::routing::route::{ParsedRequest, Route};
 use crate::routing::{path, request_info};
@@ -66,6 +66,10 @@ async fn dispatch(
     match &parsed.route {
         Route::Resource(resource) => {
             return resource::serve(state, resource, parsed, context, request).await;
+        }
+        Route::History => {
+            let method = request.method().clone();
+            return history::overview(state, &context, &method, &parsed.query).await;
         }
         Route::Unknown => {
             if let Some(result) = aggregation::serve(state, &context, parsed, &mut request).await {
@@ -150,6 +154,6 @@ async fn document(
                 .openapi
                 .document(&kinds, (group, version), headers, query)
         }
-        Route::Resource(_) | Route::Invalid(_) | Route::Unknown => not_found(),
+        Route::Resource(_) | Route::History | Route::Invalid(_) | Route::Unknown => not_found(),
     }
 }

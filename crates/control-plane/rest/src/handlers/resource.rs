@@ -20,7 +20,7 @@ use crate::encoding::codec::{self, BodyFormat, ExpectedType};
 use crate::encoding::respond::{self, Encoding, Response};
 use crate::encoding::transform::Transformer;
 use crate::encoding::{body, list, watch};
-use crate::handlers::logs;
+use crate::handlers::{history, logs};
 use crate::routing::path::{self, Resource};
 use crate::routing::query::{self, Query};
 use crate::routing::route::{ParsedRequest, is_watch};
@@ -188,6 +188,9 @@ impl<'a> ResourceRequest<'a> {
         match *method {
             Method::GET if is_watch(self.resource, self.query) => {
                 self.watch(socket).await.map(mark_long_running)
+            }
+            Method::GET if self.resource.is_collection() && self.query.flag("history") => {
+                history::of_collection(self.state, &self.context, self.target(), self.query).await
             }
             Method::GET if self.resource.is_collection() => self.list().await,
             Method::GET => self.get().await,

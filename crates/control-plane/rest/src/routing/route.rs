@@ -18,6 +18,8 @@ pub enum Route {
     Paths,
     Version,
     Metrics,
+    /// `/history`: the latest changes of all kinds.
+    History,
     /// `/api`: versions of the core group.
     CoreVersions,
     /// `/apis`: all other groups.
@@ -163,6 +165,7 @@ fn route(kinds: &Kinds, path: &str) -> Route {
         "" => return Route::Paths,
         "/version" => return Route::Version,
         "/metrics" => return Route::Metrics,
+        "/history" => return Route::History,
         "/api" => return Route::CoreVersions,
         "/apis" => return Route::Groups,
         "/openapi/v2" => return Route::OpenApiV2,
