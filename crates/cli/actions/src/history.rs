@@ -4,15 +4,29 @@ use anyhow::{Context as _, Result};
 use kontiki_base::status::Reason;
 use kontiki_client::diff::Difference;
 use kontiki_client::error::with_reason;
-use kontiki_client::history::{ChangeType, History, ObjectRef};
+use kontiki_client::history::{ChangeType, History, Limits, ObjectRef};
 use kontiki_client::objects::ObjectClient;
 
 /// Reads a history that has at least one version. `title` names the object in the error if there is none.
 pub async fn read(objects: &ObjectClient, object_ref: &ObjectRef, title: &str) -> Result<History> {
-    let history = object_ref.history(objects).await?;
+    read_within(objects, object_ref, title, Limits::default()).await
+}
+
+/// Like [`read`], with other limits.
+pub async fn read_within(
+    objects: &ObjectClient,
+    object_ref: &ObjectRef,
+    title: &str,
+    limits: Limits,
+) -> Result<History> {
+    let history = object_ref.history_within(objects, limits).await?;
     if history.versions.is_empty() {
-        let since = history.since;
-        let message = format!("{title} does not exist, and has not existed since revision {since}");
+        let place = match object_ref.namespace.as_str() {
+            "" => String::new(),
+            namespace => format!(" in the namespace {namespace}"),
+        };
+        let message =
+            format!("{title} does not exist{place}, and the history has no version of it");
         return Err(with_reason(Reason::NotFound, message));
     }
     Ok(history)

@@ -1,24 +1,36 @@
 //! Restores an earlier version of an object, even of a deleted one. It is an ordinary write through the API: it needs the same
 //! rights, passes admission, fails if somebody else has changed the object in the meantime, and can itself be undone.
 
+mod contents;
+mod recreate;
+
 use anyhow::{Context, Result, bail};
-use kontiki_client::history::{ChangeType, History, ObjectRef, Version};
+use kontiki_base::status::Reason;
+use kontiki_client::error::{reason_of, with_reason};
+use kontiki_client::history::{ChangeType, History, ObjectRef, Origin, Version};
 use kontiki_client::json::text;
 use kontiki_client::objects::{MANAGER, ObjectClient};
 use kontiki_client::secrets;
 use serde_json::Value;
 
+pub use self::contents::{Content, Contents, Fate};
+
 /// The result of [`undo`].
 pub struct Undone {
-    /// `restored`, or `recreated` if the object was deleted.
+    /// `restored`, `recreated` if the object was deleted, or `refilled` if only its contents were missing.
     pub outcome: &'static str,
     /// The revision of the restored version.
     pub from: u64,
     /// The object's new revision; `None` in a dry run.
     pub revision: Option<u64>,
+    /// What is not as it was.
+    pub notes: Vec<String>,
+    /// The objects that had been deleted with it, and the revision of that deletion.
+    pub contents: Contents,
+    pub contents_revision: u64,
 }
 
-/// Restores the version at the revision `to`, by default the previous one.
+/// Restores the version at the revision `to`. By default, takes back the last change by a user.
 pub async fn undo(
     objects: &ObjectClient,
     object_ref: &ObjectRef,
@@ -26,43 +38,134 @@ pub async fn undo(
     to: Option<u64>,
     is_dry_run: bool,
 ) -> Result<Undone> {
-    let (current, older) = history.current_and_older();
-    let restored = match to {
-        Some(revision) => history.at(revision)?,
-        // The deletion event carries the object's last state.
-        None if current.change == ChangeType::Deleted => current,
-        None => older.last().context("the object has no earlier version")?,
+    let (current, _) = history.current_and_older();
+    let (restored, content) = match to {
+        Some(revision) => history.at(revision).map(|it| (it, it.content()))?,
+        // A deletion carries the object's last state.
+        None if current.change == ChangeType::Deleted => (current, Value::Null),
+        None => before_last_change(&history.versions)?,
     };
-    let query = if is_dry_run { "&dryRun=All" } else { "" };
-    let query = format!("?fieldManager={MANAGER}{query}");
-    let source_revision = restored.revision;
-    let (method, path, object, outcome) = match (current.change, restored.change) {
+    if history.is_terminating {
+        let message = "the object is still being deleted; try again when it is gone, or look at its finalizers if it stays";
+        return Err(with_reason(Reason::Conflict, message));
+    }
+    let (path, from) = (object_ref.path(), restored.revision);
+    let mut notes = Vec::new();
+    let (outcome, written, deletion) = match (current.change, restored.change) {
         (ChangeType::Deleted, _) => {
             let collection = object_ref.resource.path(&object_ref.namespace, "");
-            ("POST", collection, recreated(restored), "recreated")
+            let recreated = recreate::recreate(objects, &collection, &restored.object, is_dry_run);
+            let recreated = recreated.await.map_err(|it| with_hint(it, object_ref))?;
+            notes = recreated.notes;
+            // The name may have been deleted several times, and the contents belong to the restored object.
+            let later = history.versions.iter().filter(|it| it.revision >= from);
+            let mut deletions = later.filter(|it| it.change == ChangeType::Deleted);
+            ("recreated", recreated.object, deletions.next())
         }
-        (_, ChangeType::Deleted) => bail!(
-            "the object was deleted at revision {source_revision}; to delete it again, use `kubectl delete`"
+        (_, ChangeType::Deleted) if restored.n_contents == 0 => bail!(
+            "the object was deleted at revision {from}; to delete it again, use `kubectl delete`"
         ),
+        (_, ChangeType::Deleted) if to.is_none() => bail!(
+            "the object was deleted at revision {from}, and exists again; `--to {from}` brings back the objects that it had then"
+        ),
+        (_, ChangeType::Deleted) => ("refilled", current.object.clone(), Some(restored)),
         _ => {
-            let object = reverted(current, restored);
-            ("PUT", object_ref.path(), object, "restored")
+            let object = reverted(current, content);
+            let written = write(objects, "PUT", &path, &object, is_dry_run).await?;
+            ("restored", written, None)
         }
     };
-    let path = path + &query;
-    let response = objects.send(method, &path, Some(&object)).await?;
-    let written = secrets::mask_error(response.json(), &restored.object)?;
+    let contents_revision = deletion.map_or(0, |it| it.revision);
+    let contents = match deletion {
+        Some(deletion) => contents::restore(objects, &path, deletion, is_dry_run)
+            .await
+            .with_context(|| {
+                format!("failed to restore the contents; `--to {contents_revision}` continues")
+            })?,
+        None => Contents::default(),
+    };
+    let is_namespace = recreate::is_kind(&written, "v1", "Namespace");
+    if is_namespace && deletion.is_some_and(|it| !matches!(it.origin, Origin::User { .. })) {
+        notes.push("it is empty, because its deletion is not in the history".to_owned());
+    }
     let revision = text(&written["metadata"]["resourceVersion"]).parse().ok();
     Ok(Undone {
         outcome,
-        from: source_revision,
+        from,
         revision: revision.filter(|_| !is_dry_run),
+        notes,
+        contents,
+        contents_revision,
     })
 }
 
-/// The current object with the content of an older version.
-fn reverted(current: &Version, restored: &Version) -> Value {
-    let mut object = restored.content();
+/// Creates or replaces an object. An error does not quote a Secret's values.
+async fn write(
+    objects: &ObjectClient,
+    method: &str,
+    path: &str,
+    object: &Value,
+    is_dry_run: bool,
+) -> Result<Value> {
+    let dry_run = if is_dry_run { "&dryRun=All" } else { "" };
+    let path = format!("{path}?fieldManager={MANAGER}{dry_run}");
+    let response = objects.send(method, &path, Some(object)).await?;
+    secrets::mask_error(response.json(), object)
+}
+
+/// Says what to do if an object could not be created because its namespace is gone.
+fn with_hint(error: anyhow::Error, object_ref: &ObjectRef) -> anyhow::Error {
+    let namespace = &object_ref.namespace;
+    if namespace.is_empty() || reason_of(&error) != Reason::NotFound {
+        return error;
+    }
+    let message =
+        format!("{error:#}; `kontiki undo namespace/{namespace}` brings it back with its objects");
+    with_reason(Reason::NotFound, message)
+}
+
+/// The version before the last change by a user, and the content that takes this change back. What controllers have changed
+/// since stays, such as a pod's node or an autoscaler's replicas. If no user has changed the object, it is the previous version.
+fn before_last_change(versions: &[Version]) -> Result<(&Version, Value)> {
+    let [.., previous, current] = versions else {
+        bail!("the object has no earlier version");
+    };
+    let is_by_controller =
+        |it: &Version| it.change == ChangeType::Changed && it.origin == Origin::Unknown;
+    let mut pairs = versions.windows(2).rev();
+    match pairs.find(|pair| !is_by_controller(&pair[1])) {
+        Some([before, after]) if after.change == ChangeType::Changed => {
+            let mut content = current.content();
+            take_back(&mut content, &before.content(), &after.content());
+            Ok((before, content))
+        }
+        _ => Ok((previous, previous.content())),
+    }
+}
+
+/// Sets the fields in which `before` and `after` differ to their values before. A list counts as one field.
+fn take_back(current: &mut Value, before: &Value, after: &Value) {
+    let is_unchanged_since = current == after;
+    let (Some(old), Some(new), Some(fields), false) = (
+        before.as_object(),
+        after.as_object(),
+        current.as_object_mut(),
+        is_unchanged_since,
+    ) else {
+        return current.clone_from(before);
+    };
+    fields.retain(|name, _| old.contains_key(name) || !new.contains_key(name));
+    for (name, value) in old.iter().filter(|(name, it)| new.get(*name) != Some(it)) {
+        take_back(
+            fields.entry(name).or_insert(Value::Null),
+            value,
+            &after[name],
+        );
+    }
+}
+
+/// The current object with other content.
+fn reverted(current: &Version, mut object: Value) -> Value {
     if !current.object["status"].is_null() {
         object["status"] = current.object["status"].clone();
     }
@@ -80,22 +183,6 @@ fn reverted(current: &Version, restored: &Version) -> Value {
     object
 }
 
-/// A new object with the content of a deleted one.
-fn recreated(restored: &Version) -> Value {
-    let mut object = restored.content();
-    // Finalizers and owners belonged to the deleted object.
-    if let Some(metadata) = object["metadata"].as_object_mut() {
-        metadata.remove("finalizers");
-        metadata.remove("ownerReferences");
-    }
-    if object["kind"] == "Pod"
-        && let Some(spec) = object["spec"].as_object_mut()
-    {
-        spec.remove("nodeName");
-    }
-    object
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -103,11 +190,7 @@ mod tests {
     use super::*;
 
     fn version(revision: u64, object: Value) -> Version {
-        Version {
-            revision,
-            change: ChangeType::Changed,
-            object,
-        }
+        Version::new(revision, ChangeType::Changed, object, Origin::Unknown)
     }
 
     #[test]
@@ -126,7 +209,7 @@ mod tests {
             "metadata": {"name": "web", "uid": "u", "resourceVersion": "9", "managedFields": managed_fields,
                 "annotations": {"revision": "2", "note": "new"}}}),
         );
-        let object = reverted(&current, &old);
+        let object = reverted(&current, old.content());
         assert_eq!(object["spec"]["replicas"], 1);
         assert_eq!(object["status"]["replicas"], 4);
         assert_eq!(object["metadata"]["resourceVersion"], "9");
@@ -135,12 +218,26 @@ mod tests {
     }
 
     #[test]
-    fn recreated_object_has_no_uid_finalizers_or_node() {
-        let pod = json!({"kind": "Pod", "spec": {"nodeName": "n1", "containers": []},
-            "metadata": {"name": "p", "uid": "u", "finalizers": ["x"], "labels": {"a": "b"}}});
-        let object = recreated(&version(1, pod));
-        let fresh = json!({"kind": "Pod", "spec": {"containers": []},
-            "metadata": {"name": "p", "labels": {"a": "b"}}});
-        assert_eq!(object, fresh);
+    fn later_changes_by_controllers_are_not_taken_back() {
+        let origin = Origin::User {
+            user: "ann".into(),
+            time: String::new(),
+        };
+        let by_user = json!({"spec": {"image": "new", "added": 1, "replicas": 1}});
+        let versions = [
+            version(
+                1,
+                json!({"spec": {"image": "old", "removed": 1, "replicas": 1}}),
+            ),
+            Version::new(2, ChangeType::Changed, by_user, origin),
+            version(
+                3,
+                json!({"spec": {"image": "new", "added": 1, "replicas": 5}}),
+            ),
+        ];
+        let (restored, content) = before_last_change(&versions).unwrap();
+        assert_eq!(restored.revision, 1);
+        let expected = json!({"spec": {"image": "old", "removed": 1, "replicas": 5}});
+        assert_eq!(content, expected);
     }
 }

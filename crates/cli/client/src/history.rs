@@ -1,30 +1,47 @@
-//! The earlier versions of an object, as far as the API server still has them.
-//!
-//! A watch from the oldest retained revision returns every change since then, and a list at that revision returns the state
-//! before. Both are ordinary requests: users who can read an object can also read its history, and the server needs no
-//! additional feature (`docs/design/api.md`).
+//! The earlier versions of an object. They come from the history that the cluster keeps of its users' changes (`kept`). If that
+//! has nothing about the object, they come from the events that the server still has for watches (`watched`).
 
-use anyhow::{Context, Result, bail};
+pub mod kept;
+mod watched;
+
+use anyhow::{Context, Result};
+use kontiki_base::status::Reason;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use self::kept::Found;
 use crate::diff::{Difference, between};
+use crate::error::with_reason;
 use crate::json::{items, text};
 use crate::objects::{ObjectClient, Resource};
 use crate::secrets;
 
-/// Attempts to read the history, which fails if a compaction overtakes it.
-const MAX_ATTEMPTS: usize = 3;
+/// The number of existing revisions that the error about a missing one names.
+const MAX_NAMED_REVISIONS: usize = 10;
 /// Field managers whose annotations are not part of a version's content.
 const CONTROLLERS: [&str; 3] = ["kube-controller-manager", "kube-scheduler", "kubelet"];
 
 /// How a version came about.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub enum ChangeType {
     /// The object already existed at the start of the retained history.
     Initial,
     Created,
     Changed,
     Deleted,
+}
+
+/// Who made a version, and when.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Origin {
+    /// The cluster has recorded the user, and the time in RFC 3339.
+    User { user: String, time: String },
+    /// The managed fields name the client program and the time.
+    ManagedFields,
+    /// A controller made it, or a user whose change is no longer kept.
+    Unknown,
 }
 
 /// One version of an object.
@@ -34,6 +51,9 @@ pub struct Version {
     pub revision: u64,
     pub change: ChangeType,
     pub object: Value,
+    pub origin: Origin,
+    /// For a deletion, the number of objects that were deleted with this one.
+    pub n_contents: u64,
 }
 
 /// The retained versions of an object.
@@ -42,6 +62,30 @@ pub struct History {
     pub versions: Vec<Version>,
     /// The oldest retained revision.
     pub since: u64,
+    /// The number of older changes that exceeded the [`Limits`].
+    pub n_omitted: usize,
+    /// Whether the object is still there although its last version is a deletion.
+    pub is_terminating: bool,
+    /// False if the server keeps no history, so that these versions will be lost when it restarts.
+    pub is_kept: bool,
+}
+
+/// How much of a history is read, beginning with the newest change.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// At least 1.
+    pub n_changes: usize,
+    /// The size of their JSON, which the last page may exceed.
+    pub size_bytes: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            n_changes: 10_000,
+            size_bytes: 64 << 20,
+        }
+    }
 }
 
 /// A reference to an object.
@@ -77,114 +121,55 @@ impl ObjectRef {
 
     fn query(&self, parameters: &str) -> String {
         let path = self.resource.path(&self.namespace, "");
-        format!(
-            "{path}?fieldSelector=metadata.name%3D{}&{parameters}",
-            self.name
-        )
+        let name = self.name.replace('\\', "\\\\");
+        let name = escaped(&name.replace(',', "\\,").replace('=', "\\="));
+        format!("{path}?fieldSelector=metadata.name%3D{name}&{parameters}")
     }
 
     pub async fn history(&self, objects: &ObjectClient) -> Result<History> {
-        let mut since = 1;
-        for _ in 0..MAX_ATTEMPTS {
-            match self.events(objects, since).await? {
-                Err(oldest) => since = oldest,
-                Ok(events) => {
-                    let Some(first) = self.at(objects, since).await? else {
-                        continue;
-                    };
-                    return Ok(History::new(since, first, events));
-                }
-            }
-        }
-        bail!("the history is compacted faster than it can be read")
+        self.history_within(objects, Limits::default()).await
     }
 
-    /// The events after a revision or, if that is no longer retained, the oldest possible revision.
-    async fn events(&self, objects: &ObjectClient, since: u64) -> Result<Result<Vec<Value>, u64>> {
-        // The server ends the watch after a second, and has sent all past events by then.
-        let query = self.query(&format!("watch=1&timeoutSeconds=1&resourceVersion={since}"));
-        let response = objects.send("GET", &query, None).await?;
-        if response.code != 410 {
-            response.check()?;
-        }
-        let lines = response
-            .body
-            .split(|byte| *byte == b'\n')
-            .filter(|line| !line.is_empty());
-        let events: Vec<Value> = lines
-            .map(serde_json::from_slice)
-            .collect::<Result<_, _>>()?;
-        let expired = events
-            .iter()
-            .find(|it| response.code == 410 || it["type"] == "ERROR");
-        let Some(expired) = expired else {
-            return Ok(Ok(events));
+    pub async fn history_within(&self, objects: &ObjectClient, limits: Limits) -> Result<History> {
+        let is_kept = match kept::read(objects, self, limits).await? {
+            Found::History(history) => return Ok(history),
+            Found::Nothing => true,
+            Found::NotKept => false,
         };
-        let message = expired["message"]
-            .as_str()
-            .or(expired["object"]["message"].as_str());
-        let message = message.unwrap_or_default();
-        let oldest = message
-            .rsplit_once('(')
-            .and_then(|(_, rest)| rest.trim_end_matches(')').parse().ok());
-        let oldest = oldest.with_context(|| format!("failed to read the history: {message}"))?;
-        Ok(Err(oldest))
-    }
-
-    /// The object at a revision; `None` when that revision is no longer retained.
-    async fn at(&self, objects: &ObjectClient, revision: u64) -> Result<Option<Option<Value>>> {
-        let query = self.query(&format!(
-            "resourceVersion={revision}&resourceVersionMatch=Exact"
-        ));
-        let response = objects.send("GET", &query, None).await?;
-        if response.code == 410 {
-            return Ok(None);
-        }
-        let mut list = response.json()?;
-        let item = list["items"].as_array_mut().and_then(Vec::pop);
-        Ok(Some(item.map(|item| self.with_type_meta(item))))
-    }
-
-    /// Adds `apiVersion` and `kind`, which the items of a list omit.
-    fn with_type_meta(&self, mut item: Value) -> Value {
-        item["apiVersion"] = self.resource.api_version.clone().into();
-        item["kind"] = self.resource.kind.clone().into();
-        item
+        let history = watched::read(objects, self, limits).await?;
+        Ok(History { is_kept, ..history })
     }
 }
 
 impl History {
-    fn new(since: u64, first: Option<Value>, events: Vec<Value>) -> Self {
-        let first = first.map(|object| Version {
-            revision: revision_of(&object),
-            change: ChangeType::Initial,
-            object,
-        });
-        let mut versions: Vec<Version> = first.into_iter().collect();
-        for mut event in events {
-            let change = match event["type"].as_str() {
-                Some("ADDED") => ChangeType::Created,
-                Some("MODIFIED") => ChangeType::Changed,
-                Some("DELETED") => ChangeType::Deleted,
-                _ => continue,
-            };
-            let object = event["object"].take();
-            let version = Version {
-                revision: revision_of(&object),
-                change,
-                object,
-            };
-            match versions.last_mut() {
-                Some(last)
-                    if change == ChangeType::Changed && version.differences(last).is_empty() =>
-                {
-                    // If several events belong to the same version, its latest state counts.
-                    last.object = version.object;
-                }
-                _ => versions.push(version),
-            }
+    fn new(since: u64) -> Self {
+        Self {
+            versions: Vec::new(),
+            since,
+            n_omitted: 0,
+            is_terminating: false,
+            is_kept: true,
         }
-        Self { versions, since }
+    }
+
+    /// Adds a version. If it changes no content, it becomes the latest state of the last one instead.
+    fn push(&mut self, version: Version) {
+        match self.versions.last_mut() {
+            Some(last)
+                if version.change == ChangeType::Changed
+                    && version.differences(last).is_empty() =>
+            {
+                last.object = version.object;
+            }
+            _ => self.versions.push(version),
+        }
+    }
+
+    fn ends_with_deletion_of(&self, object: &Value) -> bool {
+        self.versions.last().is_some_and(|last| {
+            last.change == ChangeType::Deleted
+                && last.object["metadata"]["uid"] == object["metadata"]["uid"]
+        })
     }
 
     /// Panics if there is no version.
@@ -194,26 +179,45 @@ impl History {
             .expect("the history is not empty")
     }
 
-    /// The version that was current at a revision.
+    /// The version that has this revision, or that had it while only its status changed.
     pub fn at(&self, revision: u64) -> Result<&Version> {
-        let since = self.since;
-        self.versions
-            .iter()
-            .rev()
-            .find(|version| version.revision <= revision)
-            .with_context(|| {
-                format!("no version is known at revision {revision}; the history starts at {since}")
-            })
+        let newest_first = || self.versions.iter().rev();
+        let has_it = |it: &&Version| {
+            (it.revision..=revision_of(&it.object).max(it.revision)).contains(&revision)
+        };
+        newest_first().find(has_it).ok_or_else(|| {
+            let known = newest_first().take(MAX_NAMED_REVISIONS);
+            let known: Vec<String> = known.map(|it| it.revision.to_string()).collect();
+            let message = format!(
+                "the object has no revision {revision} in its history; its latest revisions are {}",
+                known.join(", ")
+            );
+            with_reason(Reason::NotFound, message)
+        })
     }
 }
 
 impl Version {
-    /// The author and the time of a version, according to its managed fields.
+    pub fn new(revision: u64, change: ChangeType, object: Value, origin: Origin) -> Self {
+        Self {
+            revision,
+            change,
+            object,
+            origin,
+            n_contents: 0,
+        }
+    }
+
+    /// The author and the time of a version; `-` for what is unknown.
     pub fn author(&self) -> (String, String) {
-        let newest = items(&self.object["metadata"]["managedFields"])
-            .iter()
-            .filter(|it| it["subresource"] != "status")
-            .max_by_key(|it| text(&it["time"]));
+        let newest = match &self.origin {
+            Origin::User { user, time } => return (user.clone(), time.clone()),
+            Origin::ManagedFields => items(&self.object["metadata"]["managedFields"])
+                .iter()
+                .filter(|it| it["subresource"] != "status")
+                .max_by_key(|it| text(&it["time"])),
+            Origin::Unknown => None,
+        };
         let text = |field: &str| {
             let value = newest.and_then(|it| it[field].as_str());
             value.unwrap_or("-").to_owned()
@@ -221,39 +225,9 @@ impl Version {
         (text("manager"), text("time"))
     }
 
-    /// The part that users wrote: the object without its status, server-maintained metadata and controllers' annotations.
+    /// See [`content_of`].
     pub fn content(&self) -> Value {
-        let mut object = self.object.clone();
-        let controller_owned = controller_annotations(&object);
-        let Some(fields) = object.as_object_mut() else {
-            return object;
-        };
-        fields.remove("status");
-        let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) else {
-            return object;
-        };
-        for field in [
-            "creationTimestamp",
-            "deletionGracePeriodSeconds",
-            "deletionTimestamp",
-            "generation",
-            "managedFields",
-            "resourceVersion",
-            "selfLink",
-            "uid",
-        ] {
-            metadata.remove(field);
-        }
-        if let Some(annotations) = metadata
-            .get_mut("annotations")
-            .and_then(Value::as_object_mut)
-        {
-            annotations.retain(|name, _| !controller_owned.contains(name));
-            if annotations.is_empty() {
-                metadata.remove("annotations");
-            }
-        }
-        object
+        content_of(&self.object)
     }
 
     /// The differences from the content of an older version.
@@ -269,6 +243,46 @@ impl Version {
         }
         found
     }
+}
+
+/// The part that users wrote: the object without its status, server-maintained metadata and controllers' annotations.
+pub fn content_of(object: &Value) -> Value {
+    let mut object = object.clone();
+    let controller_owned = controller_annotations(&object);
+    let Some(fields) = object.as_object_mut() else {
+        return object;
+    };
+    fields.remove("status");
+    let Some(metadata) = fields.get_mut("metadata").and_then(Value::as_object_mut) else {
+        return object;
+    };
+    for field in [
+        "creationTimestamp",
+        "deletionGracePeriodSeconds",
+        "deletionTimestamp",
+        "generation",
+        "managedFields",
+        "resourceVersion",
+        "selfLink",
+        "uid",
+    ] {
+        metadata.remove(field);
+    }
+    if let Some(annotations) = metadata
+        .get_mut("annotations")
+        .and_then(Value::as_object_mut)
+    {
+        annotations.retain(|name, _| !controller_owned.contains(name));
+        if annotations.is_empty() {
+            metadata.remove("annotations");
+        }
+    }
+    object
+}
+
+/// Text as the value of a query parameter.
+fn escaped(text: &str) -> String {
+    utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 
 fn revision_of(object: &Value) -> u64 {

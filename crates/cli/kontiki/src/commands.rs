@@ -88,7 +88,7 @@ enum Command {
     Doctor(doctor::Args),
     /// Open the cluster's web page in a browser, logged in
     Dashboard(dashboard::Args),
-    /// Show the recent versions of an object
+    /// Show the recent versions of an object, or the latest changes of all objects
     History(history::Args),
     /// Show what has changed in an object since a revision
     Diff(diff::Args),

@@ -116,9 +116,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("compose up --wait", "run compose.yaml"),
     ("compose convert", "print it as Kubernetes objects"),
     ("image load web:v1", "copy a local image to all nodes"),
+    ("history", "what was changed or deleted lately"),
     ("history deployment/web", "who changed what, and when"),
     ("diff deployment/web", "what the last change did"),
     ("undo deployment/web", "take the last change back"),
+    ("undo namespace/shop", "bring it back with its objects"),
     ("undo configmap/settings --to 1234", "return to a revision"),
     (
         "token create --role node",

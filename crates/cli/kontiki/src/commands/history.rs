@@ -1,13 +1,15 @@
-//! `kontiki history KIND/NAME`: lists the versions of an object, who wrote them, and what changed.
+//! `kontiki history [KIND/NAME]`: lists the versions of an object, or the latest changes of all objects, with who made them and
+//! when.
 
 use anyhow::Result;
 use kontiki_actions::history;
-use kontiki_client::history::{ChangeType, History, ObjectRef};
+use kontiki_client::history::kept::{self, Change};
+use kontiki_client::history::{ChangeType, History, ObjectRef, Origin, Version};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_client::objects::ObjectClient;
 use kontiki_client::secrets;
 use kontiki_io::output;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::format::FormatArgs;
 
@@ -16,12 +18,25 @@ const MAX_LISTED_FIELDS: usize = 3;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    /// The object, as deployment/web or deployment web [default: the latest changes of all objects]
+    #[arg(value_name = "KIND/NAME", num_args = 1..=2)]
+    object: Vec<String>,
+    /// The namespace [default: the context's for an object, otherwise all]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Without an object: list the changes in all namespaces, which is the default
+    #[arg(short = 'A', long, conflicts_with_all = ["object", "namespace"])]
+    all_namespaces: bool,
+    /// Without an object: the number of changes to list
+    #[arg(long, value_name = "N", default_value_t = 50, conflicts_with = "object",
+        value_parser = clap::value_parser!(u32).range(1..=50_000))]
+    limit: u32,
     #[command(flatten)]
-    pub(super) target: ObjectArgs,
+    kubeconfig: KubeconfigArgs,
     #[command(flatten)]
     format: FormatArgs,
     /// Include the values of a Secret in the objects that JSON and YAML contain
-    #[arg(long, requires = "FormatArgs")]
+    #[arg(long, requires = "FormatArgs", requires = "object")]
     show_secrets: bool,
 }
 
@@ -51,12 +66,29 @@ impl ObjectArgs {
     pub(super) async fn read(&self) -> Result<(ObjectClient, ObjectRef, History)> {
         let (objects, object_ref) = self.find().await?;
         let history = history::read(&objects, &object_ref, &self.object.join("/")).await?;
+        if !history.is_kept {
+            output::warn("this server keeps no history; it only has recent versions, in memory");
+        }
+        if history.n_omitted > 0 {
+            let n_omitted = history.n_omitted;
+            output::warn(&format!(
+                "the history is too long; {n_omitted} older changes are left out"
+            ));
+        }
         Ok((objects, object_ref, history))
     }
 }
 
 pub async fn run(args: Args) -> Result<()> {
-    let (_, _, history) = args.target.read().await?;
+    if args.object.is_empty() {
+        return list_recent(&args).await;
+    }
+    let target = ObjectArgs {
+        object: args.object,
+        namespace: args.namespace,
+        kubeconfig: args.kubeconfig,
+    };
+    let (_, _, history) = target.read().await?;
     if args.format.is_document() {
         let versions = history.versions.iter().map(|version| {
             let (author, time) = version.author();
@@ -71,24 +103,94 @@ pub async fn run(args: Args) -> Result<()> {
         let document = json!({"since": history.since, "versions": versions.collect::<Vec<_>>()});
         return args.format.print(&document);
     }
-    let mut rows = Vec::new();
-    for (idx, version) in history.versions.iter().enumerate() {
-        let changes = history::differences_at(&history, idx);
-        let mut fields: Vec<&str> = changes.iter().map(|it| it.path.as_str()).collect();
-        let more = fields.len().saturating_sub(MAX_LISTED_FIELDS);
-        fields.truncate(MAX_LISTED_FIELDS);
-        let mut summary = match version.change {
-            ChangeType::Changed => fields.join(", "),
-            other => describe(other).to_owned(),
-        };
-        if more > 0 {
-            summary += &format!(" and {more} more");
+    let rows = history.versions.iter().enumerate().map(|(idx, version)| {
+        let differences = history::differences_at(&history, idx).into_iter();
+        let fields: Vec<String> = differences.map(|it| it.path).collect();
+        let mut summary = summarize(version.change, &fields, version.n_contents);
+        if includes_later_changes(version) {
+            summary += " (shown as controllers left it)";
         }
         let (author, time) = version.author();
-        rows.push(vec![version.revision.to_string(), time, author, summary]);
-    }
-    output::table(&["REVISION", "TIME", "BY", "CHANGE"], &rows);
+        vec![version.revision.to_string(), time, author, summary]
+    });
+    output::table(
+        &["REVISION", "TIME", "BY", "CHANGE"],
+        &rows.collect::<Vec<_>>(),
+    );
     Ok(())
+}
+
+/// Whether a creation's content is no longer the original one. The history only has it as it was at the next change by a user.
+fn includes_later_changes(version: &Version) -> bool {
+    version.change == ChangeType::Created
+        && version.origin != Origin::ManagedFields
+        && version.object["metadata"]["generation"].as_u64() > Some(1)
+}
+
+/// Lists the latest changes of all objects, oldest first like the versions of one.
+async fn list_recent(args: &Args) -> Result<()> {
+    let objects = ObjectClient::connect(&args.kubeconfig).await?;
+    let recent = kept::recent(&objects, args.namespace.as_deref(), args.limit).await?;
+    let mut changes = Vec::new();
+    for change in recent.changes.iter().rev() {
+        changes.push((change, changed_fields(&objects, change).await));
+    }
+    if args.format.is_document() {
+        let to_json = |(it, fields): &(&Change, Vec<String>)| {
+            json!({"revision": it.revision, "change": describe(it.change), "by": it.user, "time": it.time,
+                "resource": it.resource, "namespace": it.namespace, "name": it.name, "fields": fields,
+                "contents": it.n_contents})
+        };
+        let changes: Vec<Value> = changes.iter().map(to_json).collect();
+        return (args.format).print(&json!({"changes": changes, "more": recent.has_more}));
+    }
+    if changes.is_empty() {
+        println!("No user has changed anything that you may see in the last seven days.");
+        return Ok(());
+    }
+    let row = |(it, fields): &(&Change, Vec<String>)| {
+        let namespace = if it.namespace.is_empty() {
+            "-"
+        } else {
+            &it.namespace
+        };
+        vec![
+            it.revision.to_string(),
+            it.time.clone(),
+            it.user.clone(),
+            namespace.to_owned(),
+            it.title(),
+            summarize(it.change, fields, it.n_contents),
+        ]
+    };
+    let headers = ["REVISION", "TIME", "BY", "NAMESPACE", "OBJECT", "CHANGE"];
+    output::table(&headers, &changes.iter().map(row).collect::<Vec<_>>());
+    if recent.has_more {
+        eprintln!("There are older changes; see --limit and --namespace.");
+    }
+    Ok(())
+}
+
+/// Empty if the fields cannot be found out, as when the kind is gone or its conversion webhook is down.
+async fn changed_fields(objects: &ObjectClient, change: &Change) -> Vec<String> {
+    let collection = change.collection(&change.namespace);
+    let Some(collection) = collection.filter(|_| change.change == ChangeType::Changed) else {
+        return Vec::new();
+    };
+    let items = kept::items_at(objects, &collection, change.revision).await;
+    let items = items.into_iter().flatten();
+    items.flat_map(kept::Item::changed_fields).collect()
+}
+
+fn summarize(change: ChangeType, fields: &[String], n_contents: u64) -> String {
+    let listed = fields[..fields.len().min(MAX_LISTED_FIELDS)].join(", ");
+    match (change, fields.len(), n_contents) {
+        (ChangeType::Changed, 1..=MAX_LISTED_FIELDS, _) => listed,
+        (ChangeType::Changed, n @ 1.., _) => format!("{listed} and {} more", n - MAX_LISTED_FIELDS),
+        (_, _, 1) => "deleted, with 1 object".to_owned(),
+        (_, _, 2..) => format!("deleted, with {n_contents} objects"),
+        _ => describe(change).to_owned(),
+    }
 }
 
 fn describe(change: ChangeType) -> &'static str {

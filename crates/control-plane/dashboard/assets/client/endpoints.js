@@ -116,7 +116,7 @@ export function diff(target, revision) {
  * @param {Target} target
  * @param {number} to
  * @param {number} current The newest revision that the user has seen; the server refuses if there is a newer one.
- * @returns {Promise<{outcome: 'restored' | 'recreated'}>}
+ * @returns {Promise<{outcome: 'restored' | 'recreated' | 'refilled', notes?: string[]}>}
  */
 export function undo({ kind, namespace, name }, to, current) {
   return request('api/undo', { body: { kind, namespace: namespace || undefined, name, to, current } });

@@ -66,11 +66,7 @@ export function timeline(kind, namespace, name) {
  * @param {import('../lib/dom.js').Child} action
  */
 function entry({ revision, change, by, time, differences }, action) {
-  // The author and time of a deletion are not recorded; those of the version before would mislead.
-  const origin = change !== 'deleted' && [
-    by !== '-' && ` · ${by}`,
-    parseTime(time) > 0 && [' · ', age(parseTime(time), ' ago')],
-  ];
+  const origin = [by !== '-' && ` · ${by}`, parseTime(time) > 0 && [' · ', age(parseTime(time), ' ago')]];
   return h(
     'li',
     { key: revision, class: change },
@@ -93,6 +89,8 @@ async function compare(target, revision, current, onRestored) {
   const isDeleted = current.change === 'deleted';
   /** @type {Difference[] | undefined} */
   let differences;
+  /** @type {string[]} */
+  let notes = [];
   let [error, isBusy] = ['', false];
   /** @param {() => Promise<void>} work */
   const attempt = async (work) => {
@@ -102,10 +100,11 @@ async function compare(target, revision, current, onRestored) {
     redraw();
   };
   const restore = async () => {
-    await undo(target, revision, current.revision).finally(onRestored || undefined);
-    closeDialog();
+    notes = (await undo(target, revision, current.revision).finally(onRestored || undefined)).notes ?? [];
+    if (notes.length === 0) closeDialog();
   };
   const summary = () => {
+    if (notes.length > 0) return [h('p', 'Restored, but not all is as it was:'), notes.map((it) => note('idle', it))];
     if (isDeleted) return note('idle', 'The object is created again, with a new UID and without owners or finalizers.');
     if (differences?.length === 0) return note('ok', 'This version is the same as the current one.');
     return [h('p.muted', 'Going back to this version makes these changes:'), diffList(differences ?? [])];
@@ -115,6 +114,7 @@ async function compare(target, revision, current, onRestored) {
     body: [differences ? summary() : !error && loading(), failure(error)],
     action:
       onRestored &&
+      notes.length === 0 &&
       button('Restore this version', () => attempt(restore), {
         isPrimary: true,
         isDisabled: isBusy || !(isDeleted || differences?.length),

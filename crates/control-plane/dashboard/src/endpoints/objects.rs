@@ -3,9 +3,10 @@
 use anyhow::Result;
 use kontiki_actions::explain::Explanation;
 use kontiki_actions::history::{self, Comparison};
+use kontiki_actions::undo::Fate;
 use kontiki_base::status::Reason;
 use kontiki_client::error::with_reason;
-use kontiki_client::history::{ChangeType, History, ObjectRef};
+use kontiki_client::history::{ChangeType, History, Limits, ObjectRef, Origin};
 use kontiki_client::json::text;
 use kontiki_client::objects::ObjectClient;
 use serde::Deserialize;
@@ -15,6 +16,11 @@ use super::{differences_json, input};
 
 /// The number of the newest versions that `history` returns.
 const MAX_VERSIONS: usize = 100;
+/// How much of a history is read. A replica decodes it in its own memory, for each viewer every few seconds.
+const LIMITS: Limits = Limits {
+    n_changes: MAX_VERSIONS,
+    size_bytes: 2 << 20,
+};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -60,7 +66,7 @@ fn find(
 
 async fn read_history(client: &ObjectClient, object_ref: &ObjectRef) -> Result<History> {
     let title = format!("{}/{}", object_ref.resource.plural, object_ref.name);
-    history::read(client, object_ref, &title).await
+    history::read_within(client, object_ref, &title, LIMITS).await
 }
 
 pub async fn explain(client: &ObjectClient, query: Query) -> Result<Value> {
@@ -102,7 +108,7 @@ pub async fn history(client: &ObjectClient, query: Query) -> Result<Value> {
             "differences": differences_json(history::differences_at(&history, idx))})
     });
     Ok(
-        json!({"since": history.since, "omitted": n_omitted, "versions": versions.collect::<Vec<_>>()}),
+        json!({"since": history.since, "omitted": n_omitted + history.n_omitted, "versions": versions.collect::<Vec<_>>()}),
     )
 }
 
@@ -119,14 +125,36 @@ pub async fn diff(client: &ObjectClient, query: DiffQuery) -> Result<Value> {
 pub async fn undo(client: &ObjectClient, request: UndoRequest) -> Result<Value> {
     let object_ref = find(client, &request.kind, &request.name, request.namespace)?;
     let history = read_history(client, &object_ref).await?;
-    let (newest, _) = history.current_and_older();
-    if request.current.is_some_and(|seen| seen < newest.revision) {
+    // A version of unknown origin has no lasting revision.
+    let mut known = history
+        .versions
+        .iter()
+        .filter(|it| it.origin != Origin::Unknown);
+    let newest = known.next_back().map(|it| it.revision);
+    if request.current.is_some_and(|seen| Some(seen) < newest) {
         let message = "the object has changed since its history was shown; look at it again";
         return Err(with_reason(Reason::Conflict, message));
     }
     let (to, is_dry_run) = (request.to, request.dry_run);
     let undone = kontiki_actions::undo::undo(client, &object_ref, &history, to, is_dry_run).await?;
-    Ok(json!({"outcome": undone.outcome, "from": undone.from, "revision": undone.revision}))
+    let mut notes = undone.notes;
+    for content in &undone.contents.objects {
+        let fate = if content.fate == Fate::Restored {
+            ""
+        } else {
+            " was not restored"
+        };
+        notes.extend(
+            content
+                .notes
+                .iter()
+                .map(|note| format!("{}{fate}: {note}", content.object)),
+        );
+    }
+    notes.extend(undone.contents.failure());
+    Ok(
+        json!({"outcome": undone.outcome, "from": undone.from, "revision": undone.revision, "notes": notes}),
+    )
 }
 
 fn label(change: ChangeType) -> &'static str {

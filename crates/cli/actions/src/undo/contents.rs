@@ -1,0 +1,272 @@
+//! Brings back the objects that were deleted with a namespace or a CustomResourceDefinition.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use kontiki_base::status::Reason;
+use kontiki_client::error::reason_of;
+use kontiki_client::history::Version;
+use kontiki_client::history::kept::{self, Change};
+use kontiki_client::json::{items, text};
+use kontiki_client::objects::ObjectClient;
+use serde::Serialize;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use super::recreate::{fresh, is_kind, recreate};
+use super::write;
+
+/// Restored first and in this order, because pods need them or must not run without them.
+const FIRST: [&str; 8] = [
+    "serviceaccounts",
+    "roles.rbac.authorization.k8s.io",
+    "rolebindings.rbac.authorization.k8s.io",
+    "networkpolicies.networking.k8s.io",
+    "secrets",
+    "configmaps",
+    "persistentvolumeclaims",
+    "services",
+];
+/// Restored last: a new quota refuses everything that it limits until its usage has been counted.
+const LAST: [&str; 2] = ["pods", "resourcequotas"];
+/// How often, and at what intervals, a definition is checked for being established.
+const ESTABLISH_CHECKS: usize = 300;
+const ESTABLISH_PERIOD: Duration = Duration::from_millis(100);
+
+/// What has become of one object.
+#[derive(Debug, Serialize)]
+pub struct Content {
+    /// `RESOURCE/NAME`.
+    pub object: String,
+    pub namespace: String,
+    pub fate: Fate,
+    /// What is not as it was, or why the object was not restored.
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Fate {
+    Restored,
+    /// Restoring it would be wrong, or is unnecessary.
+    Skipped,
+    Failed,
+}
+
+/// The contents of a container after an undo.
+#[derive(Debug, Default)]
+pub struct Contents {
+    /// Without the objects that the cluster makes by itself.
+    pub objects: Vec<Content>,
+    /// The number of objects that the history no longer has, or that the user may not read.
+    pub n_missing: u64,
+}
+
+impl Contents {
+    /// What could not be brought back although it should have been, as a sentence.
+    pub fn failure(&self) -> Option<String> {
+        let failed = self.objects.iter().filter(|it| it.fate == Fate::Failed);
+        let mut reasons = Vec::new();
+        if let n_failed @ 1.. = failed.count() {
+            reasons.push(format!("{n_failed} failed"));
+        }
+        if let n_missing @ 1.. = self.n_missing {
+            reasons.push(format!(
+                "{n_missing} did not fit into the history, or may not be read by you"
+            ));
+        }
+        let reasons = reasons.join(", and ");
+        (!reasons.is_empty()).then(|| format!("not all objects can be brought back: {reasons}"))
+    }
+}
+
+/// Restores what was deleted with the object at `path`, which exists again. Objects that exist are left alone. A dry run only
+/// lists them, as the server cannot check objects whose container is missing.
+pub(super) async fn restore(
+    objects: &ObjectClient,
+    path: &str,
+    deletion: &Version,
+    is_dry_run: bool,
+) -> Result<Contents> {
+    if deletion.n_contents == 0 {
+        return Ok(Contents::default());
+    }
+    let is_namespace = is_kind(&deletion.object, "v1", "Namespace");
+    if !is_namespace && !is_dry_run {
+        wait_until_established(objects, path).await?;
+    }
+    let changes = kept::contents(objects, deletion.revision).await?;
+    let mut run = Run {
+        objects,
+        is_dry_run,
+        selecting_services: BTreeSet::new(),
+        contents: Contents {
+            objects: Vec::new(),
+            n_missing: deletion.n_contents.saturating_sub(changes.len() as u64),
+        },
+    };
+    let mut by_resource = BTreeMap::<_, Vec<&Change>>::new();
+    for change in &changes {
+        let order = (rank(&change.resource), &change.resource);
+        by_resource.entry(order).or_default().push(change);
+    }
+    for changes in by_resource.into_values() {
+        let namespace = if is_namespace {
+            &*changes[0].namespace
+        } else {
+            ""
+        };
+        match changes[0].collection(namespace) {
+            Some(collection) => run.restore_all(&collection, &changes).await?,
+            None if is_dry_run && !is_namespace => {
+                changes
+                    .iter()
+                    .for_each(|it| run.report(it, Fate::Restored, Vec::new()));
+            }
+            None => {
+                let note = "its kind is not served; restore its CustomResourceDefinition first";
+                changes
+                    .iter()
+                    .for_each(|it| run.report(it, Fate::Failed, vec![note.to_owned()]));
+            }
+        }
+    }
+    Ok(run.contents)
+}
+
+fn rank(resource: &str) -> usize {
+    let position = |list: &[&str]| list.iter().position(|it| *it == resource);
+    position(&FIRST).unwrap_or_else(|| FIRST.len() + position(&LAST).map_or(0, |idx| idx + 1))
+}
+
+async fn wait_until_established(objects: &ObjectClient, path: &str) -> Result<()> {
+    for _ in 0..ESTABLISH_CHECKS {
+        let definition = objects.get(path).await?.unwrap_or_default();
+        if has_condition(&definition, "Established") {
+            return Ok(());
+        }
+        sleep(ESTABLISH_PERIOD).await;
+    }
+    bail!("the definition does not become established; its status says why")
+}
+
+fn has_condition(object: &Value, type_: &str) -> bool {
+    let conditions = items(&object["status"]["conditions"]);
+    conditions
+        .iter()
+        .any(|it| it["type"] == type_ && it["status"] == "True")
+}
+
+struct Run<'a> {
+    objects: &'a ObjectClient,
+    is_dry_run: bool,
+    /// The Services whose Endpoints a controller maintains.
+    selecting_services: BTreeSet<String>,
+    contents: Contents,
+}
+
+impl Run<'_> {
+    /// Restores the objects of one resource.
+    async fn restore_all(&mut self, collection: &str, changes: &[&Change]) -> Result<()> {
+        let kept = kept::items_at(self.objects, collection, changes[0].revision).await?;
+        let by_key = kept
+            .iter()
+            .map(|it| ((&it.change.namespace, &it.change.name), it));
+        let by_key: BTreeMap<_, _> = by_key.collect();
+        for change in changes {
+            let item = by_key.get(&(&change.namespace, &change.name));
+            match item.zip(change.collection(&change.namespace)) {
+                Some((item, collection)) => {
+                    self.restore_one(&collection, change, &item.before.object)
+                        .await;
+                }
+                None => self.contents.n_missing += 1,
+            }
+        }
+        Ok(())
+    }
+
+    async fn restore_one(&mut self, collection: &str, change: &Change, deleted: &Value) {
+        let name = change.name.as_str();
+        let selector = deleted["spec"]["selector"].as_object();
+        match change.resource.as_str() {
+            "services" if selector.is_some_and(|it| !it.is_empty()) => {
+                self.selecting_services.insert(name.to_owned());
+            }
+            "endpoints" if self.selecting_services.contains(name) => return,
+            "configmaps" if name == "kube-root-ca.crt" => return,
+            _ => {}
+        }
+        if let Some(reason) = reason_to_skip(deleted) {
+            return self.report(change, Fate::Skipped, vec![reason]);
+        }
+        if self.is_dry_run {
+            return self.report(change, Fate::Restored, Vec::new());
+        }
+        let (fate, notes) = match recreate(self.objects, collection, deleted, false).await {
+            Ok(recreated) => (Fate::Restored, recreated.notes),
+            Err(error) if reason_of(&error) != Reason::Conflict => {
+                (Fate::Failed, vec![format!("{error:#}")])
+            }
+            Err(_) => match self
+                .replace_default_account(collection, change, deleted)
+                .await
+            {
+                Ok(true) => (Fate::Restored, Vec::new()),
+                Ok(false) => (Fate::Skipped, vec!["it exists already".to_owned()]),
+                Err(error) => (Fate::Failed, vec![format!("{error:#}")]),
+            },
+        };
+        self.report(change, fate, notes);
+    }
+
+    /// Gives its old content, such as pull secrets, to the account that a controller adds to each new namespace. Returns false
+    /// for any other object, and if somebody has already changed the account.
+    async fn replace_default_account(
+        &self,
+        collection: &str,
+        change: &Change,
+        deleted: &Value,
+    ) -> Result<bool> {
+        if change.title() != "serviceaccounts/default" {
+            return Ok(false);
+        }
+        let path = format!("{collection}/default");
+        let current = self.objects.get(&path).await?.unwrap_or_default();
+        let untouched = serde_json::json!({"apiVersion": "v1", "kind": "ServiceAccount",
+            "metadata": {"name": "default", "namespace": change.namespace}});
+        if fresh(&current, &mut Vec::new()) != untouched {
+            return Ok(false);
+        }
+        let mut account = fresh(deleted, &mut Vec::new());
+        account["metadata"]["resourceVersion"] = current["metadata"]["resourceVersion"].clone();
+        write(self.objects, "PUT", &path, &account, false).await?;
+        Ok(true)
+    }
+
+    fn report(&mut self, change: &Change, fate: Fate, notes: Vec<String>) {
+        self.contents.objects.push(Content {
+            object: change.title(),
+            namespace: change.namespace.clone(),
+            fate,
+            notes,
+        });
+    }
+}
+
+/// Why an object is only restored if it is asked for by name.
+fn reason_to_skip(deleted: &Value) -> Option<String> {
+    let owners = items(&deleted["metadata"]["ownerReferences"]);
+    if let Some(owner) = owners.iter().find(|it| it["controller"] == true) {
+        let (kind, name) = (text(&owner["kind"]), text(&owner["name"]));
+        return Some(format!("it is left to the {kind} {name}, which made it"));
+    }
+    let has_ended = if is_kind(deleted, "batch/v1", "Job") {
+        has_condition(deleted, "Complete") || has_condition(deleted, "Failed")
+    } else {
+        let phase = text(&deleted["status"]["phase"]);
+        is_kind(deleted, "v1", "Pod") && matches!(phase, "Succeeded" | "Failed")
+    };
+    has_ended.then(|| "it had finished, and would run again".to_owned())
+}

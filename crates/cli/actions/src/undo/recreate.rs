@@ -1,0 +1,167 @@
+//! Creates a deleted object again, without what belonged to the old one: its identity, its node, and what it was bound to.
+
+use anyhow::Result;
+use kontiki_base::status::Reason;
+use kontiki_client::error::reason_of;
+use kontiki_client::history::content_of;
+use kontiki_client::json::{items, text};
+use kontiki_client::objects::ObjectClient;
+use serde_json::Value;
+
+use super::write;
+
+/// The labels by which a Job selects its pods. They contain its uid.
+const JOB_LABELS: [&str; 2] = ["batch.kubernetes.io/controller-uid", "controller-uid"];
+/// The annotations that say that a claim is bound, and where.
+const BINDING_ANNOTATIONS: [&str; 3] = [
+    "pv.kubernetes.io/bind-completed",
+    "pv.kubernetes.io/bound-by-controller",
+    "volume.kubernetes.io/selected-node",
+];
+
+/// An object that exists again.
+pub(super) struct Recreated {
+    pub object: Value,
+    /// What is not as it was.
+    pub notes: Vec<String>,
+}
+
+/// Creates the object `deleted` in a collection.
+pub(super) async fn recreate(
+    objects: &ObjectClient,
+    collection: &str,
+    deleted: &Value,
+    is_dry_run: bool,
+) -> Result<Recreated> {
+    let mut notes = Vec::new();
+    let mut object = fresh(deleted, &mut notes);
+    let volume = if is_kind(deleted, "v1", "PersistentVolumeClaim") {
+        retained_volume(objects, deleted, &mut object, &mut notes).await
+    } else {
+        None
+    };
+    let mut written = write(objects, "POST", collection, &object, is_dry_run).await;
+    let is_invalid = matches!(&written, Err(error) if reason_of(error) == Reason::Invalid);
+    if is_invalid && is_kind(deleted, "v1", "Service") {
+        remove_addresses(&mut object);
+        notes.push("it has a new address and new node ports, as an old one is taken".to_owned());
+        written = write(objects, "POST", collection, &object, is_dry_run).await;
+    }
+    let object = written?;
+    if let Some(mut volume) = volume {
+        remove(&mut volume, "/spec/claimRef", &["uid", "resourceVersion"]);
+        let name = text(&volume["metadata"]["name"]);
+        if let Err(error) = write(objects, "PUT", &volume_path(name), &volume, is_dry_run).await {
+            notes.push(format!(
+                "it stays unbound until spec.claimRef.uid is removed from the volume {name}: {error:#}"
+            ));
+        }
+    }
+    Ok(Recreated { object, notes })
+}
+
+pub(super) fn is_kind(object: &Value, api_version: &str, kind: &str) -> bool {
+    object["apiVersion"] == api_version && object["kind"] == kind
+}
+
+/// A new object with the content of a deleted one.
+pub(super) fn fresh(deleted: &Value, notes: &mut Vec<String>) -> Value {
+    let mut object = content_of(deleted);
+    remove(&mut object, "/metadata", &["finalizers", "ownerReferences"]);
+    for owner in items(&deleted["metadata"]["ownerReferences"]) {
+        let (kind, name) = (text(&owner["kind"]), text(&owner["name"]));
+        notes.push(format!("it no longer belongs to the {kind} {name}"));
+    }
+    match (text(&deleted["apiVersion"]), text(&deleted["kind"])) {
+        ("v1", "Pod") => remove(&mut object, "/spec", &["nodeName", "ephemeralContainers"]),
+        ("v1", "PersistentVolumeClaim") => {
+            remove(&mut object, "/metadata/annotations", &BINDING_ANNOTATIONS);
+        }
+        ("v1", "Secret") if deleted["type"] == "kubernetes.io/service-account-token" => {
+            let uid = "kubernetes.io/service-account.uid";
+            remove(&mut object, "/metadata/annotations", &[uid]);
+            remove(&mut object, "/data", &["token"]);
+            notes.push("it has a new token; the old one stays invalid".to_owned());
+        }
+        ("batch/v1", "Job") if deleted["spec"]["manualSelector"] != true => {
+            remove(&mut object, "/spec", &["selector"]);
+            remove(&mut object, "/metadata/labels", &JOB_LABELS);
+            remove(&mut object, "/spec/template/metadata/labels", &JOB_LABELS);
+        }
+        _ => {}
+    }
+    object
+}
+
+/// The volume of a deleted claim, if it is retained and still reserved for that claim. If the volume's data is lost, `claim` is
+/// changed to ask for a new one.
+async fn retained_volume(
+    objects: &ObjectClient,
+    deleted: &Value,
+    claim: &mut Value,
+    notes: &mut Vec<String>,
+) -> Option<Value> {
+    let name = deleted["spec"]["volumeName"].as_str()?;
+    let volume = match objects.get(&volume_path(name)).await {
+        Ok(volume) => volume.unwrap_or_default(),
+        Err(error) => {
+            notes.push(format!(
+                "it only binds if the volume {name} still exists and is free: {error:#}"
+            ));
+            return None;
+        }
+    };
+    let holder = &volume["spec"]["claimRef"]["uid"];
+    let was_mine = *holder == deleted["metadata"]["uid"];
+    let is_gone = volume.is_null() || !volume["metadata"]["deletionTimestamp"].is_null();
+    let is_retained = volume["spec"]["persistentVolumeReclaimPolicy"] == "Retain";
+    if !is_gone && (holder.is_null() || was_mine && is_retained) {
+        return was_mine.then_some(volume);
+    }
+    remove(claim, "/spec", &["volumeName"]);
+    notes.push(if is_gone || was_mine {
+        format!("its data cannot be brought back: the volume {name} was deleted with it")
+    } else {
+        format!("it is without its data: the volume {name} now belongs to another claim")
+    });
+    None
+}
+
+fn volume_path(name: &str) -> String {
+    format!("/api/v1/persistentvolumes/{name}")
+}
+
+/// Lets the server choose a Service's addresses and node ports.
+fn remove_addresses(service: &mut Value) {
+    if service["spec"]["clusterIP"] != "None" {
+        remove(service, "/spec", &["clusterIP", "clusterIPs"]);
+    }
+    remove(service, "/spec", &["healthCheckNodePort"]);
+    let ports = service.pointer_mut("/spec/ports");
+    for port in ports.and_then(Value::as_array_mut).into_iter().flatten() {
+        remove(port, "", &["nodePort"]);
+    }
+}
+
+/// Removes members of the object at a JSON pointer.
+fn remove(value: &mut Value, pointer: &str, names: &[&str]) {
+    if let Some(members) = value.pointer_mut(pointer).and_then(Value::as_object_mut) {
+        members.retain(|name, _| !names.contains(&name.as_str()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn recreated_object_has_no_uid_finalizers_or_node() {
+        let pod = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"nodeName": "n1", "containers": []},
+            "metadata": {"name": "p", "uid": "u", "finalizers": ["x"], "labels": {"a": "b"}}});
+        let expected = json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": []},
+            "metadata": {"name": "p", "labels": {"a": "b"}}});
+        assert_eq!(fresh(&pod, &mut Vec::new()), expected);
+    }
+}
