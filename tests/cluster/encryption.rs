@@ -156,6 +156,14 @@ async fn secrets_stay_encrypted_through_key_rotation_and_kills() {
     );
     let writing = spawn(TaskKind::Command, writing);
     more_writes(&written).await;
+    // From here on, only the history has this Secret.
+    eventually("the cluster keeps a history", || async {
+        cluster.kontiki(&["history"]).status.success().then_some(())
+    })
+    .await;
+    let (kubectl, deleted) = (cluster.kubectl(), canary.secret("deleted").to_string());
+    kubectl.apply(&deleted).await.unwrap();
+    kubectl.run(&["delete", "secret", "deleted"]).await.unwrap();
     let before = settled(&cluster, 3, 0).await;
 
     let rotating = Command::new(kontiki_binary())
@@ -198,6 +206,7 @@ async fn secrets_stay_encrypted_through_key_rotation_and_kills() {
         })
         .await;
     }
+    cluster.run_ok(&["undo", "secret/deleted", "--dry-run"]);
     let file = cluster.scratch().join("cluster.snapshot");
     cluster.run_ok(&["snapshot", "save", file.to_str().unwrap()]);
     assert_eq!(canary.find_in(cluster.scratch()), Vec::<PathBuf>::new());

@@ -13,6 +13,7 @@ mod encryption;
 mod failover;
 mod full_disk;
 mod getting_started;
+mod history;
 mod install;
 mod kubeconfig;
 mod local_clusters;

@@ -158,10 +158,9 @@ async fn only_administrators_upgrade_and_only_where_it_is_turned_on() {
     assert_eq!(stream.unwrap_err().code(), Code::PermissionDenied);
 
     let other = cluster.scratch().join("kontiki");
-    let format =
-        std::fs::read_to_string(cluster.layout.data("server-1").join("store/format")).unwrap();
+    let format = kontiki_state::format::NEWEST;
     let mut bytes = std::fs::read(kontiki_binary()).unwrap();
-    let marker = format!("kontiki-build:{{\"storeFormat\":{},", format.trim());
+    let marker = format!("kontiki-build:{{\"storeFormat\":{format},");
     assert!(
         memchr::memmem::find(&bytes, marker.as_bytes()).is_some(),
         "the binary names another format"

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use kontiki_config::STORE;
-use kontiki_tests::{LocalCluster, kontiki_binary, previous_binary, wait_for_readyz};
+use kontiki_state::format::NEWEST;
+use kontiki_tests::{LocalCluster, eventually, kontiki_binary, previous_binary, wait_for_readyz};
 
 use super::load::Load;
 
@@ -38,8 +39,13 @@ async fn rolling_upgrade_and_rollback_keep_serving() {
     let load = Load::start(&cluster).await;
     let first_format = format(&cluster);
     roll(&mut cluster, &new, &load).await;
+    let newest = format!("{NEWEST}\n");
+    eventually("the replicas have the newest format", || async {
+        (format(&cluster) == newest).then_some(())
+    })
+    .await;
     // Once the format has changed, only restoring a snapshot can go back.
-    if format(&cluster) == first_format {
+    if old == new || first_format == newest {
         roll(&mut cluster, &old, &load).await;
         roll(&mut cluster, &new, &load).await;
     }

@@ -11,9 +11,9 @@ pub fn has_previous(testbed: &Testbed) -> bool {
     previous_binary().is_some_and(|old| testbed.replicas.program == old || can_roll_back(testbed))
 }
 
-/// A rollback is impossible once the on-disk format has changed.
+/// A rollback is impossible if the previous build has an older data format, which the replicas leave once all are upgraded.
 fn can_roll_back(testbed: &Testbed) -> bool {
-    testbed.replicas.format() == testbed.first_format
+    testbed.first_format.trim() == kontiki_state::format::NEWEST.to_string()
 }
 
 pub async fn restart(testbed: &mut Testbed) -> FaultResult {

@@ -1,0 +1,77 @@
+//! `kontiki history` and `kontiki undo`, with the controllers that empty a deleted namespace.
+
+use kontiki_client::https::Client;
+use kontiki_tests::{LocalCluster, eventually};
+use serde_json::{Value, json};
+
+const SHOP: &str = "/api/v1/namespaces/shop";
+
+async fn get(client: &Client, path: &str) -> Option<Value> {
+    client.get(path).await.ok()?.json().ok()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleted_namespace_is_brought_back_after_a_restart() {
+    let cluster = LocalCluster::up(1, 0);
+    eventually("the cluster keeps a history", || async {
+        cluster.kontiki(&["history"]).status.success().then_some(())
+    })
+    .await;
+    let metadata = |name: &str| json!({"name": name, "namespace": "shop"});
+    let template =
+        json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "a", "image": "a"}]}});
+    for object in [
+        json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "shop"}}),
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata("db"), "data": {"key": "b2xk"}}),
+        json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata("db"), "data": {"key": "bmV3"}}),
+        json!({"apiVersion": "batch/v1", "kind": "Job", "metadata": metadata("import"),
+            "spec": {"suspend": true, "template": template}}),
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata("data"),
+            "spec": {"accessModes": ["ReadWriteOnce"], "volumeName": "lost", "resources": {"requests": {"storage": "1Gi"}}}}),
+    ] {
+        cluster.kubectl().apply(&object.to_string()).await.unwrap();
+    }
+    cluster
+        .kubectl()
+        .run(&["delete", "namespace", "shop"])
+        .await
+        .unwrap();
+    cluster.kill_server(1).await;
+    cluster.restart_stopped();
+
+    let recent: Value = serde_json::from_str(&cluster.run_ok(&["history", "--json"])).unwrap();
+    let last = recent["changes"].as_array().unwrap().last().unwrap();
+    assert_eq!(
+        (&last["name"], &last["change"]),
+        (&json!("shop"), &json!("deleted"))
+    );
+    let refused = cluster.run_err(&["undo", "namespace/shop", "--to", "999999"]);
+    assert!(refused.contains("no revision 999999"), "{refused}");
+    let report = cluster.run_ok(&["undo", "namespace/shop"]);
+    assert!(
+        report.contains("its data cannot be brought back"),
+        "{report}"
+    );
+    let client = cluster.client();
+    let secret = get(&client, &format!("{SHOP}/secrets/db")).await.unwrap();
+    assert_eq!(secret["data"]["key"], "bmV3");
+    assert!(
+        get(&client, "/apis/batch/v1/namespaces/shop/jobs/import")
+            .await
+            .is_some()
+    );
+
+    let history = cluster.run_ok(&["history", "secret/db", "-n", "shop", "--json"]);
+    let history: Value = serde_json::from_str(&history).unwrap();
+    let versions = history["versions"].as_array().unwrap();
+    let changes: Vec<_> = versions
+        .iter()
+        .map(|it| it["change"].as_str().unwrap())
+        .collect();
+    assert_eq!(changes, ["created", "changed", "deleted", "created"]);
+    assert!(
+        versions
+            .iter()
+            .all(|it| it["by"] == last["by"] && it["time"] != "-")
+    );
+}
