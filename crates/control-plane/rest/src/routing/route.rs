@@ -20,6 +20,8 @@ pub enum Route {
     Metrics,
     /// `/metrics/slis`: the results of the health checks.
     HealthMetrics,
+    /// `/history`: the latest changes of all kinds.
+    History,
     /// `/api`: versions of the core group.
     CoreVersions,
     /// `/apis`: all other groups.
@@ -166,6 +168,7 @@ fn route(kinds: &Kinds, path: &str) -> Route {
         "/version" => return Route::Version,
         "/metrics" => return Route::Metrics,
         "/metrics/slis" => return Route::HealthMetrics,
+        "/history" => return Route::History,
         "/api" => return Route::CoreVersions,
         "/apis" => return Route::Groups,
         "/openapi/v2" => return Route::OpenApiV2,
