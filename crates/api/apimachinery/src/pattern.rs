@@ -1,22 +1,35 @@
-//! Compiles the regular expressions that users write: translates them from the syntax of Go to that of the `regex` crate, and
-//! limits their size.
-//!
-//! The differences: in Go, `\w` and similar classes only match ASCII, a character class has no nested classes or set operators,
-//! and a brace that does not start a repetition is a literal.
+//! Compiles the regular expressions that users write in the syntax of Go, and limits their size.
 
 use std::cell::Cell;
-use std::str::Chars;
 
 use regex::{Regex, RegexBuilder};
 
-/// Largest compiled pattern of a schema (the default of the `regex` crate).
-pub const MAX_PROGRAM_BYTES: usize = 10 << 20;
+mod syntax;
+
+/// Largest compiled pattern of a schema or an expression. `\pL{1,256}` needs most of it.
+pub const MAX_PROGRAM_BYTES: usize = 16 << 20;
 /// Total size of the compiled patterns of one object. A pattern of ten bytes, such as `\pL{200}`, can compile to megabytes.
 const OBJECT_PROGRAM_BYTES: usize = 128 << 20;
 /// Largest cache of a pattern while it matches (the default of the `regex` crate).
 const DFA_BYTES: usize = 2 << 20;
 /// The first size limit that a pattern is compiled with.
 const FIRST_LIMIT_BYTES: usize = 4 << 10;
+
+const TOO_DEEP: &str = "expression nests too deeply";
+
+/// Why a pattern cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// `reason` is in the words of Go, and `part` is the offending part of the pattern.
+    #[error("error parsing regexp: {reason}: `{part}`")]
+    Syntax { reason: &'static str, part: String },
+    #[error("the regular expression compiles to more than {0} bytes: use smaller repeat counts")]
+    TooLarge(usize),
+    #[error(
+        "the regular expressions of this object compile to more than {OBJECT_PROGRAM_BYTES} bytes"
+    )]
+    OutOfBudget,
+}
 
 thread_local! {
     /// What is left of `OBJECT_PROGRAM_BYTES` while this thread validates an object. Patterns are compiled deep inside of the
@@ -38,16 +51,30 @@ pub fn with_budget<T>(validate: impl FnOnce() -> T) -> T {
 }
 
 /// Compiles a pattern in Go's syntax to at most `max_bytes`. Also returns an upper bound of the bytes that this took.
-///
-/// The `regex` crate does not report the size of a program, so this tries ever larger limits.
-pub fn compile(pattern: &str, max_bytes: usize) -> (Result<Regex, String>, usize) {
-    if BYTES_LEFT.get() == Some(0) {
-        let message = format!(
-            "the regular expressions of this object compile to more than {OBJECT_PROGRAM_BYTES} bytes"
-        );
-        return (Err(message), 0);
+pub fn compile(pattern: &str, max_bytes: usize) -> (Result<Regex, Error>, usize) {
+    match syntax::translate(pattern) {
+        Ok(translated) => build(pattern, &translated, max_bytes),
+        Err(error) => (Err(error), 0),
     }
-    let mut builder = RegexBuilder::new(&translate(pattern));
+}
+
+/// Compiles a pattern that is already stored. Earlier versions also accepted the syntax of the `regex` crate, such as `\u0041`, and
+/// such a pattern must go on restricting values.
+pub fn compile_stored(pattern: &str) -> Result<Regex, Error> {
+    match compile(pattern, MAX_PROGRAM_BYTES).0 {
+        Err(error @ Error::Syntax { .. }) => {
+            build(pattern, pattern, MAX_PROGRAM_BYTES).0.or(Err(error))
+        }
+        compiled => compiled,
+    }
+}
+
+/// The `regex` crate does not report the size of a program, so this tries ever larger limits.
+fn build(pattern: &str, translated: &str, max_bytes: usize) -> (Result<Regex, Error>, usize) {
+    if BYTES_LEFT.get() == Some(0) {
+        return (Err(Error::OutOfBudget), 0);
+    }
+    let mut builder = RegexBuilder::new(translated);
     builder.dfa_size_limit(max_bytes.min(DFA_BYTES));
     let mut limit = FIRST_LIMIT_BYTES;
     let compiled = loop {
@@ -59,102 +86,19 @@ pub fn compile(pattern: &str, max_bytes: usize) -> (Result<Regex, String>, usize
         }
     };
     BYTES_LEFT.set(BYTES_LEFT.get().map(|left| left.saturating_sub(limit)));
-    let compiled = compiled.map_err(|error| {
-        let text = error.to_string();
-        let last = text.lines().last().unwrap_or_default();
-        last.trim_start_matches("error: ").to_owned()
+    let compiled = compiled.map_err(|error| match error {
+        regex::Error::CompiledTooBig(_) => Error::TooLarge(max_bytes),
+        // A translated pattern can only exceed the crate's limit on nesting.
+        _ => Error::Syntax {
+            reason: TOO_DEEP,
+            part: pattern.to_owned(),
+        },
     });
     (compiled, limit)
 }
 
-/// Translates a pattern from Go's syntax to that of the `regex` crate.
-fn translate(pattern: &str) -> String {
-    let mut out = String::with_capacity(pattern.len());
-    let mut rest = pattern.chars();
-    let mut in_class = false;
-    while let Some(c) = rest.next() {
-        match c {
-            '\\' => translate_escape(&mut out, &mut rest, in_class),
-            // The closing bracket of `[:alpha:]` does not end the enclosing class.
-            '[' if in_class && is_posix_class(rest.as_str()) => {
-                out.push('[');
-                copy_through(&mut out, &mut rest, ']');
-            }
-            '[' | '&' | '~' if in_class => out.extend(['\\', c]),
-            '[' => {
-                in_class = true;
-                out.push('[');
-                // A closing bracket at the start of a class is a literal.
-                for first in ['^', ']'] {
-                    if rest.as_str().starts_with(first) {
-                        out.extend(rest.next());
-                    }
-                }
-            }
-            '{' if !in_class && !is_repetition(rest.as_str()) => out.push_str(r"\{"),
-            c => {
-                in_class &= c != ']';
-                out.push(c);
-            }
-        }
-    }
-    out
-}
-
-/// Translates the escape sequence after a backslash.
-fn translate_escape(out: &mut String, rest: &mut Chars<'_>, in_class: bool) {
-    match rest.next() {
-        Some('d') => out.push_str("[0-9]"),
-        Some('D') => out.push_str("[^0-9]"),
-        Some('w') => out.push_str("[0-9A-Za-z_]"),
-        Some('W') => out.push_str("[^0-9A-Za-z_]"),
-        Some('s') => out.push_str(r"[\t\n\f\r ]"),
-        Some('S') => out.push_str(r"[^\t\n\f\r ]"),
-        Some('b') if !in_class => out.push_str(r"(?-u:\b)"),
-        // The `regex` crate would interpret these as the beginning and the end of a word.
-        Some(c @ ('<' | '>')) => out.push(c),
-        other => {
-            out.push('\\');
-            out.extend(other);
-            // `\p{Greek}`, `\x{3b1}`
-            if matches!(other, Some('p' | 'P' | 'x')) && rest.as_str().starts_with('{') {
-                copy_through(out, rest, '}');
-            }
-        }
-    }
-}
-
-fn copy_through(out: &mut String, rest: &mut Chars<'_>, end: char) {
-    for c in rest.by_ref() {
-        out.push(c);
-        if c == end {
-            break;
-        }
-    }
-}
-
-/// Whether the text after a bracket is a POSIX class: `:alpha:]` or `:^alpha:]`.
-fn is_posix_class(rest: &str) -> bool {
-    let Some(rest) = rest.strip_prefix(':') else {
-        return false;
-    };
-    let after_name = rest.trim_start_matches(|c: char| c == '^' || c.is_ascii_alphabetic());
-    after_name.starts_with(":]")
-}
-
-/// Whether the text after a brace is a repetition: `2}`, `2,}` or `2,3}`.
-fn is_repetition(rest: &str) -> bool {
-    let is_digit = |c: char| c.is_ascii_digit();
-    let after_min = rest.trim_start_matches(is_digit);
-    let after_max =
-        (after_min.strip_prefix(',')).map_or(after_min, |max| max.trim_start_matches(is_digit));
-    after_min.len() < rest.len() && after_max.starts_with('}')
-}
-
 #[cfg(test)]
 mod tests {
-    use regex::Regex;
-
     use super::*;
 
     #[test]
@@ -163,19 +107,73 @@ mod tests {
             (r"^[\w-.]+$", "a-.", "a/"),
             (r"^[^[\]]+$", "x", "["),
             (r"^[[:alpha:]_]+$", "a_", "1"),
+            (r"^[[:^digit:]]$", "ä", "1"),
+            (r"^[[:a]+$", "[:a", "b"),
             ("^[]a]$", "]", "b"),
+            ("^[]-a]$", "^", "-"),
             (r"^[ -~&&]+$", "a ~&", "ä"),
+            (r"^[+--]+$", "+,-", "."),
+            (r"^[a-c-e]+$", "b-e", "d"),
             (r"^\d$", "3", "٣"),
             (r"^\w{1,256}$", "ab_1", "ä"),
             (r"^\S+\s\S+$", "a b", "a\u{a0}b"),
             (r"^\$\{\w+}$", "${name}", "${}"),
             (r"^\${\w+}$", "${name}", "$name"),
+            (r"^a{,2}b{01}c{1, 2}$", "a{,2}b{01}c{1, 2}", "abc"),
             (r"^\p{Greek}\x{3b1}\<$", "βα<", "bα<"),
+            (r"^\p{^L}\P{^Lu}\pN$", "-A1", "aA1"),
             (r"\bb\b", "a b", "ab"),
+            (r"a\B", "ab", "aä"),
+            (r"^\Qa.b\E+\Q)", "a.bb)", "axb)"),
+            (r"^\101\0\_$", "A\0_", "A0_"),
+            (r"^(?P<n>a)(?<n>b)$", "ab", "a"),
+            (r"^(a(?i)b|c)d$", "Cd", "CD"),
+            (r"(?i)^[^\W]k$", "AK", "-k"),
+            (r"(?m)^b$", "a\nb\n", "ab"),
+            (r"^a$", "a", "a\n"),
+            (r"^a+(?i)?b$", "b", "Ab"),
+            (r"^[\x{d800}-\x{ffff}]\x{dc00}?$", "\u{e000}", "a"),
         ] {
-            let compiled = Regex::new(&translate(pattern)).expect(pattern);
+            let compiled = compile(pattern, MAX_PROGRAM_BYTES).0.expect(pattern);
             assert!(compiled.is_match(matched), "{pattern} {matched}");
             assert!(!compiled.is_match(other), "{pattern} {other}");
         }
+    }
+
+    #[test]
+    fn errors_are_those_of_go() {
+        for (pattern, expected) in [
+            ("a[b", "missing closing ]: `[b`"),
+            ("(a", "missing closing ): `(a`"),
+            ("a)", "unexpected ): `a)`"),
+            ("a**", "invalid nested repetition operator: `**`"),
+            ("a{2}{3}", "invalid nested repetition operator: `{2}{3}`"),
+            ("a|*?", "missing argument to repetition operator: `*?`"),
+            ("a{1001}", "invalid repeat count: `{1001}`"),
+            ("(a{100}b){11}", "invalid repeat count: `{11}`"),
+            ("(?=a)", "invalid or unsupported Perl syntax: `(?=`"),
+            ("(?x)a", "invalid or unsupported Perl syntax: `(?x`"),
+            ("(?i-)a", "invalid or unsupported Perl syntax: `(?i-)`"),
+            ("(?P<a.b>c)", "invalid named capture: `(?P<a.b>`"),
+            (r"\u0041", r"invalid escape sequence: `\u`"),
+            (r"(a)\1", r"invalid escape sequence: `\1`"),
+            (r"[\b]", r"invalid escape sequence: `\b`"),
+            (r"[a-\d]", r"invalid escape sequence: `\d`"),
+            ("[z-a]", "invalid character class range: `z-a`"),
+            ("[[:name:]]", "invalid character class range: `[:name:]`"),
+            (r"\p{Emoji}", r"invalid character class range: `\p{Emoji}`"),
+            (r"\p{Grek}", r"invalid character class range: `\p{Grek}`"),
+            ("a\\", "trailing backslash at end of expression: ``"),
+        ] {
+            let error = compile(pattern, MAX_PROGRAM_BYTES).0.expect_err(pattern);
+            let expected = format!("error parsing regexp: {expected}");
+            assert_eq!(error.to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn stored_pattern_that_go_refuses_still_restricts() {
+        let compiled = compile_stored(r"^\u0041$").expect("was accepted when it was stored");
+        assert!(compiled.is_match("A") && !compiled.is_match("B"));
     }
 }
