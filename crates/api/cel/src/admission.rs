@@ -48,13 +48,14 @@ pub fn webhook_conditions_env() -> Environment {
         .with_variable("object", Type::Dyn)
         .with_variable("oldObject", Type::Dyn)
         .with_variable("request", request_type())
+        .with_variable("namespaceObject", Type::Dyn)
         .with_variable("authorizer", AUTHORIZER)
         .with_variable("authorizer.requestResource", RESOURCE_CHECK)
 }
 
 /// The environment of an admission policy's match conditions.
 pub fn policy_conditions_env(has_params: bool) -> Environment {
-    let environment = webhook_conditions_env().with_variable("namespaceObject", Type::Dyn);
+    let environment = webhook_conditions_env();
     if has_params {
         environment.with_variable("params", Type::Dyn)
     } else {
@@ -65,6 +66,54 @@ pub fn policy_conditions_env(has_params: bool) -> Environment {
 /// The environment of an admission policy's expressions. The caller adds the policy's variables in their order.
 pub fn policy_env(has_params: bool) -> Environment {
     policy_conditions_env(has_params).with_lazy(VARIABLES)
+}
+
+/// `namespaceObject`, with the fields that upstream declares.
+fn namespace_type() -> Type {
+    let (strings, pairs) = (
+        Type::list(Type::String),
+        Type::map(Type::String, Type::String),
+    );
+    let metadata = [
+        ("name", Type::String),
+        ("generateName", Type::String),
+        ("namespace", Type::String),
+        ("labels", pairs.clone()),
+        ("annotations", pairs),
+        ("UID", Type::String),
+        ("creationTimestamp", Type::Timestamp),
+        ("deletionGracePeriodSeconds", Type::Int),
+        ("deletionTimestamp", Type::Timestamp),
+        ("generation", Type::Int),
+        ("resourceVersion", Type::String),
+        ("finalizers", strings.clone()),
+    ];
+    let condition = [
+        ("status", Type::String),
+        ("type", Type::String),
+        ("lastTransitionTime", Type::Timestamp),
+        ("message", Type::String),
+        ("reason", Type::String),
+    ];
+    let conditions = Type::list(Type::native("kubernetes.NamespaceCondition", condition));
+    let status = [("conditions", conditions), ("phase", Type::String)];
+    let spec = [("finalizers", strings)];
+    let parts = [
+        (
+            "metadata",
+            Type::native("kubernetes.NamespaceMetadata", metadata),
+        ),
+        ("spec", Type::native("kubernetes.NamespaceSpec", spec)),
+        ("status", Type::native("kubernetes.NamespaceStatus", status)),
+    ];
+    Type::native("kubernetes.Namespace", parts)
+}
+
+/// Turns one of these environments into that for validating new expressions; see [`Environment::strict`].
+pub fn for_new_expressions(environment: Environment) -> Environment {
+    environment
+        .with_variable("namespaceObject", namespace_type())
+        .strict()
 }
 
 /// Compiles an expression that must evaluate to a boolean.

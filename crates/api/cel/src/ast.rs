@@ -48,6 +48,7 @@ pub(super) enum Expr {
     If(Box<[Node; 3]>),
     List(Vec<Element>),
     Map(Vec<Entry>),
+    Struct(Struct),
     Comprehension(Box<Comprehension>),
     Bind(Box<Bind>),
 }
@@ -105,6 +106,13 @@ pub(super) struct Entry {
     pub(super) is_optional: bool,
 }
 
+/// `Name{field: value}`. The keys of the entries are string literals.
+#[derive(Debug)]
+pub(super) struct Struct {
+    pub(super) name: Arc<str>,
+    pub(super) fields: Vec<Entry>,
+}
+
 /// A macro that evaluates its body for each element of `range`.
 #[derive(Debug)]
 pub(super) struct Comprehension {
@@ -134,6 +142,7 @@ pub(super) enum Macro {
     ExistsOne,
     Filter,
     Map,
+    SortBy,
     TransformMap,
     TransformMapEntry,
     OptMap,
@@ -147,9 +156,10 @@ impl Macro {
             ("all", 2 | 3) => (Self::All, n_arguments == 3),
             ("exists", 2 | 3) => (Self::Exists, n_arguments == 3),
             ("exists_one" | "existsOne", 2) => (Self::ExistsOne, false),
-            ("existsOne", 3) => (Self::ExistsOne, true),
+            ("exists_one" | "existsOne", 3) => (Self::ExistsOne, true),
             ("filter", 2) => (Self::Filter, false),
             ("map", 2 | 3) => (Self::Map, false),
+            ("sortBy", 2) => (Self::SortBy, false),
             ("transformList", 3 | 4) => (Self::Map, true),
             ("transformMap", 3 | 4) => (Self::TransformMap, true),
             ("transformMapEntry", 3 | 4) => (Self::TransformMapEntry, true),

@@ -10,7 +10,10 @@ use kontiki_base::limits::NESTING_DEPTH;
 use super::ast::{Call, Comprehension, Expr, Index, Literal, Macro, Node, Select, with_stack};
 use super::environment::Environment;
 use super::functions::{self, Overload};
+use super::mutation;
 use super::types::{ObjectType, Type};
+
+mod literals;
 
 pub(super) struct Checker<'e> {
     environment: &'e Environment,
@@ -31,7 +34,16 @@ const TYPE_NAMES: &[&str] = &[
     "map",
     "null_type",
     "type",
+    "optional_type",
+    "google.protobuf.Timestamp",
+    "google.protobuf.Duration",
+    "net.IP",
+    "net.CIDR",
 ];
+
+pub(super) fn is_type_name(name: &str) -> bool {
+    TYPE_NAMES.contains(&name)
+}
 
 impl<'e> Checker<'e> {
     pub(super) fn new(environment: &'e Environment) -> Self {
@@ -55,6 +67,10 @@ impl<'e> Checker<'e> {
         )
     }
 
+    fn unify(&self, a: &Type, b: &Type) -> Option<Type> {
+        a.unify(b, self.environment.is_strict)
+    }
+
     /// Infers the type of a node, and records it in the node.
     pub(super) fn check(&mut self, node: &mut Node) -> Type {
         let mut ty = with_stack(|| self.type_of(node));
@@ -76,7 +92,7 @@ impl<'e> Checker<'e> {
             Expr::Literal(literal) => literal_type(literal),
             Expr::Name(name) => match self.lookup(name) {
                 Some(existing) => existing,
-                None if TYPE_NAMES.contains(&&**name) => Type::Type,
+                None if is_type_name(name) => Type::Type,
                 None => {
                     let name = name.clone();
                     self.undeclared(offset, &name)
@@ -95,33 +111,13 @@ impl<'e> Checker<'e> {
                 let [condition, then, otherwise] = &mut **parts;
                 self.expect(condition, &Type::Bool);
                 let (a, b) = (self.check(then), self.check(otherwise));
-                self.unify_branches(offset, a, b, "_?_:_")
+                self.unify(&a, &b).unwrap_or_else(|| {
+                    self.issue(offset, no_overload("_?_:_", false, &[Type::Bool, a, b]))
+                })
             }
-            Expr::List(elements) => {
-                let mut ty: Option<Type> = None;
-                for element in elements {
-                    let actual = self.check(&mut element.value);
-                    let actual =
-                        self.unwrap_optional(&actual, element.is_optional, element.value.offset);
-                    ty = Some(self.unify_element(element.value.offset, ty, actual));
-                }
-                Type::list(ty.unwrap_or(Type::Dyn))
-            }
-            Expr::Map(entries) => {
-                let (mut keys, mut values): (Option<Type>, Option<Type>) = (None, None);
-                for entry in entries {
-                    let key = match self.check(&mut entry.key) {
-                        // These fail as keys at run time, and their type would grow with each enclosing map.
-                        Type::List(_) | Type::Map(_) | Type::Optional(_) => Type::Dyn,
-                        key => key,
-                    };
-                    keys = Some(self.unify_element(entry.key.offset, keys, key));
-                    let value = self.check(&mut entry.value);
-                    let value = self.unwrap_optional(&value, entry.is_optional, entry.value.offset);
-                    values = Some(self.unify_element(entry.value.offset, values, value));
-                }
-                Type::map(keys.unwrap_or(Type::Dyn), values.unwrap_or(Type::Dyn))
-            }
+            Expr::List(elements) => self.list(elements),
+            Expr::Map(entries) => self.map(entries),
+            Expr::Struct(literal) => self.structure(offset, literal),
             Expr::Comprehension(comprehension) => self.comprehension(offset, comprehension),
             Expr::Bind(bind) => {
                 let value = self.check(&mut bind.value);
@@ -143,7 +139,7 @@ impl<'e> Checker<'e> {
         if self.locals.iter().any(|(local, _)| **local == *root) {
             return None;
         }
-        if ["google.protobuf.Timestamp", "google.protobuf.Duration"].contains(&name.as_str()) {
+        if is_type_name(&name) {
             return Some((name, Type::Type));
         }
         let existing = self.environment.variables.get(&name)?.clone();
@@ -157,61 +153,16 @@ impl<'e> Checker<'e> {
         self.environment.variables.get(name).cloned()
     }
 
-    /// Unifies the element types of a list or map literal, which Kubernetes requires to be homogeneous.
-    fn unify_element(&mut self, offset: u32, existing: Option<Type>, actual: Type) -> Type {
-        match existing {
-            None => actual,
-            Some(existing) if existing.is_compatible(&actual) => {
-                if existing.is_dyn() || existing == Type::Null {
-                    actual
-                } else {
-                    existing
-                }
-            }
-            Some(_) if self.is_mixed => Type::Dyn,
-            Some(existing) => self.issue(
-                offset,
-                format!("expected type '{existing}' but found '{actual}'"),
-            ),
-        }
-    }
-
-    fn unwrap_optional(&mut self, actual: &Type, is_optional: bool, offset: u32) -> Type {
-        match (is_optional, actual) {
-            (false, actual) => actual.clone(),
-            (true, Type::Optional(value)) => (**value).clone(),
-            (true, Type::Dyn) => Type::Dyn,
-            (true, other) => {
-                let message = format!("expected type 'optional_type(dyn)' but found '{other}'");
-                self.issue(offset, message)
-            }
-        }
-    }
-
     fn expect(&mut self, node: &mut Node, expected: &Type) {
         let actual = self.check(node);
-        if !expected.is_compatible(&actual) {
-            self.issue(
-                node.offset,
-                format!("expected type '{expected}' but found '{actual}'"),
-            );
+        if self.unify(expected, &actual).is_none() {
+            self.mismatch(node.offset, expected, &actual);
         }
     }
 
-    fn unify_branches(&mut self, offset: u32, a: Type, b: Type, function: &str) -> Type {
-        if a == b {
-            return a;
-        }
-        if !a.is_compatible(&b) {
-            let message = format!(
-                "found no matching overload for '{function}' applied to '(bool, {a}, {b})'"
-            );
-            return self.issue(offset, message);
-        }
-        match (a, b) {
-            (Type::Null, other) | (other, Type::Null) => other,
-            _ => Type::Dyn,
-        }
+    fn mismatch(&mut self, offset: u32, expected: &Type, actual: &Type) -> Type {
+        let message = format!("expected type '{expected}' but found '{actual}'");
+        self.issue(offset, message)
     }
 
     fn lazy(&self, operand: &Node) -> Option<&'e Arc<ObjectType>> {
@@ -250,8 +201,10 @@ impl<'e> Checker<'e> {
                 Some(field) => field.value.clone(),
                 None => self.issue(offset, format!("undefined field '{field}'")),
             },
+            Type::Struct(name) => mutation::field_type(name, field)
+                .unwrap_or_else(|| self.issue(offset, format!("undefined field '{field}'"))),
             Type::Map(map) => map.1.clone(),
-            Type::Dyn | Type::Param(_) => Type::Dyn,
+            Type::Dyn | Type::Unbound => Type::Dyn,
             other => self.issue(
                 offset,
                 format!("type '{other}' does not support field selection"),
@@ -266,9 +219,9 @@ impl<'e> Checker<'e> {
             other => (other.clone(), false),
         };
         let actual = match &inner {
-            Type::List(list) if Type::Int.is_compatible(&key) => list.element.clone(),
-            Type::Map(map) if map.0.is_compatible(&key) => map.1.clone(),
-            Type::Dyn | Type::Param(_) => Type::Dyn,
+            Type::List(list) if self.unify(&Type::Int, &key).is_some() => list.element.clone(),
+            Type::Map(map) if self.unify(&map.0, &key).is_some() => map.1.clone(),
+            Type::Dyn | Type::Unbound => Type::Dyn,
             _ => {
                 let name = if index.is_optional { "_[?_]" } else { "_[_]" };
                 let message =
@@ -297,18 +250,21 @@ impl<'e> Checker<'e> {
         self.is_mixed = was_mixed;
         let is_member = call.target.is_some();
         let overloads = functions::overloads(&call.function);
-        if overloads.is_empty() {
+        let is_hidden =
+            &*call.function == mutation::ESCAPE_KEY && !self.environment.has_patch_types;
+        if overloads.is_empty() || is_hidden {
             return self.undeclared(offset, &call.function.clone());
         }
         let mut results: Vec<Type> = Vec::new();
+        let is_strict = self.environment.is_strict;
         for overload in overloads {
-            if let Some(result) = result_type(overload, is_member, &types)
+            if let Some(result) = result_type(overload, is_member, &types, is_strict)
                 && !results.contains(&result)
             {
                 results.push(result);
             }
         }
-        self.compile_pattern(offset, call);
+        self.check_literal_argument(call);
         match results.len() {
             0 => {
                 let message = no_overload(&call.function, is_member, &types);
@@ -330,26 +286,6 @@ impl<'e> Checker<'e> {
         if self.lookup(root).is_none() && !functions::overloads(&name).is_empty() {
             call.function = name.into();
             call.target = None;
-        }
-    }
-
-    /// Compiles a literal regular expression argument, and reports an invalid one.
-    fn compile_pattern(&mut self, offset: u32, call: &mut Call) {
-        let index = match &*call.function {
-            "matches" => usize::from(call.target.is_none()),
-            "find" | "findAll" => 0,
-            _ => return,
-        };
-        let Some(Expr::Literal(Literal::String(pattern))) =
-            call.arguments.get(index).map(|argument| &argument.expr)
-        else {
-            return;
-        };
-        match functions::regex::compile(pattern) {
-            Ok(pattern) => call.pattern = Some(Arc::new(pattern)),
-            Err(error) => {
-                self.issue(offset, format!("invalid matches argument: {error}"));
-            }
         }
     }
 
@@ -383,14 +319,14 @@ impl<'e> Checker<'e> {
     ) -> Result<(Type, Type), String> {
         let is_optional = matches!(comprehension.kind, Macro::OptMap | Macro::OptFlatMap);
         match range {
-            Type::Dyn | Type::Param(_) => Ok((Type::Dyn, Type::Dyn)),
+            Type::Dyn | Type::Unbound => Ok((Type::Dyn, Type::Dyn)),
             Type::Optional(value) if is_optional => Ok(((**value).clone(), Type::Dyn)),
             Type::List(list) if comprehension.second.is_some() => {
                 Ok((Type::Int, list.element.clone()))
             }
             Type::List(list) => Ok((list.element.clone(), Type::Dyn)),
             Type::Map(map) => Ok((map.0.clone(), map.1.clone())),
-            Type::Object(_) => Ok((Type::String, Type::Dyn)),
+            Type::Object(_) if !self.environment.is_strict => Ok((Type::String, Type::Dyn)),
             other if is_optional => Err(format!(
                 "found no matching overload for 'optMap' applied to '{other}'"
             )),
@@ -411,9 +347,8 @@ impl<'e> Checker<'e> {
             comprehension.kind,
             Macro::All | Macro::Exists | Macro::ExistsOne | Macro::Filter
         );
-        if needs_bool && !Type::Bool.is_compatible(&body) {
-            let message = format!("expected type 'bool' but found '{body}'");
-            return self.issue(comprehension.body.offset, message);
+        if needs_bool && self.unify(&Type::Bool, &body).is_none() {
+            return self.mismatch(comprehension.body.offset, &Type::Bool, &body);
         }
         match (comprehension.kind, range) {
             (Macro::All | Macro::Exists | Macro::ExistsOne, _) => Type::Bool,
@@ -421,6 +356,11 @@ impl<'e> Checker<'e> {
             (Macro::Filter, Type::Map(map)) => Type::list(map.0.clone()),
             (Macro::Filter, _) => Type::list(Type::Dyn),
             (Macro::Map, _) => Type::list(body),
+            (Macro::SortBy, Type::List(_) | Type::Dyn) if is_ordered(&body) => range.clone(),
+            (Macro::SortBy, _) => {
+                let types = [range.clone(), Type::list(body)];
+                self.issue(offset, no_overload("@sortByAssociatedKeys", true, &types))
+            }
             (Macro::TransformMap, Type::Map(map)) => Type::map(map.0.clone(), body),
             (Macro::TransformMap, Type::List(_)) => Type::map(Type::Int, body),
             (Macro::TransformMap, _) => Type::map(Type::Dyn, body),
@@ -449,17 +389,30 @@ fn literal_type(literal: &Literal) -> Type {
     }
 }
 
+fn is_ordered(ty: &Type) -> bool {
+    ty.is_dyn()
+        || functions::ORDERED_TYPES
+            .iter()
+            .any(|(_, ordered)| ordered == ty)
+}
+
 /// The result type of an overload for these argument types, if it accepts them. The receiver comes first.
-fn result_type(overload: &Overload, is_member: bool, types: &[Type]) -> Option<Type> {
-    if overload.is_member != is_member || overload.parameters.len() != types.len() {
+fn result_type(
+    overload: &Overload,
+    is_member: bool,
+    types: &[Type],
+    is_strict: bool,
+) -> Option<Type> {
+    let is_offered = !(is_strict && overload.is_legacy);
+    if !is_offered || overload.is_member != is_member || overload.parameters.len() != types.len() {
         return None;
     }
-    let mut bound = [None, None];
+    let mut bound = [Type::Unbound, Type::Unbound];
     overload
         .parameters
         .iter()
         .zip(types)
-        .all(|(parameter, actual)| parameter.accepts(actual, &mut bound))
+        .all(|(parameter, actual)| parameter.accepts(actual, &mut bound, is_strict))
         .then(|| overload.result.substitute(&bound))
 }
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use size_bounds::SchemaPosition;
 pub use size_bounds::{ChildBounds, SizeBounds};
 
-use super::ast::{Comprehension, Expr, Literal, Macro, Node, with_stack};
+use super::ast::{Comprehension, Entry, Expr, Index, Literal, Macro, Node, with_stack};
 use super::program::Program;
 use super::types::Type;
 
@@ -21,6 +21,8 @@ use super::types::Type;
 const LIST_COST: u64 = 10;
 /// The cost of creating a map, without its entries.
 const MAP_COST: u64 = 30;
+/// The cost of creating a struct, without its fields.
+const STRUCT_COST: u64 = 40;
 
 impl Program {
     /// The worst-case cost of an evaluation, given the maximum sizes of the variables.
@@ -71,9 +73,40 @@ impl Size {
         }
     }
 
+    /// The maximum size times `factor`, rounded up. Upstream computes with floats, in which a tenth of 30 is more than 3.
+    fn cost(self, factor: f64) -> u64 {
+        (self.max as f64 * factor).ceil() as u64
+    }
+
     /// The cost of reading a string of this size.
     fn traversal_cost(self) -> u64 {
-        self.max.div_ceil(10)
+        self.cost(0.1)
+    }
+}
+
+/// The sizes of the keys and values in a list or map that the expression has built.
+#[derive(Debug, Clone, Copy)]
+struct Contents {
+    is_list: bool,
+    key: Size,
+    value: Size,
+}
+
+impl Contents {
+    const fn list(value: Size) -> Self {
+        Self {
+            is_list: true,
+            key: Size::exactly(1),
+            value,
+        }
+    }
+
+    fn union(a: Option<Self>, b: Option<Self>) -> Option<Self> {
+        a.zip(b).map(|(a, b)| Self {
+            key: a.key.union(b.key),
+            value: a.value.union(b.value),
+            ..a
+        })
     }
 }
 
@@ -81,9 +114,8 @@ impl Size {
 #[derive(Debug, Clone, Copy)]
 struct Estimate<'e> {
     cost: u64,
-    size: Size,
-    /// The size of the result's elements, if no schema specifies it.
-    element: Size,
+    known_size: Option<Size>,
+    contents: Option<Contents>,
     /// The position of the value in the schema.
     position: SchemaPosition<'e>,
 }
@@ -91,58 +123,71 @@ struct Estimate<'e> {
 impl<'e> Estimate<'e> {
     /// The estimate for a value that the expression computes.
     fn computed(cost: u64, ty: &Type) -> Self {
-        Self {
-            cost,
-            size: size_of(ty),
-            element: Size::UNKNOWN,
-            position: SchemaPosition::Computed,
-        }
+        Self::at(cost, SchemaPosition::Computed, ty)
     }
 
     /// The estimate for a value at a position in the schema.
     fn at(cost: u64, position: SchemaPosition<'e>, ty: &Type) -> Self {
-        let computed = Self::computed(cost, ty);
-        let size = match position {
-            SchemaPosition::At(extent) => Size::up_to(extent.max),
-            SchemaPosition::Computed | SchemaPosition::Unknown => computed.size,
+        let known_size = match position {
+            SchemaPosition::At(bounds) => Some(Size::up_to(bounds.max)),
+            _ => is_scalar(ty).then_some(Size::exactly(1)),
         };
         Self {
-            size,
+            cost,
+            known_size,
+            contents: None,
             position,
-            ..computed
         }
     }
 
-    fn with_size(self, size: Size) -> Self {
-        Self { size, ..self }
+    fn size(&self) -> Size {
+        self.known_size.unwrap_or(Size::UNKNOWN)
     }
 
-    fn with_cost(self, cost: u64) -> Self {
-        Self { cost, ..self }
+    /// Overrides the size, if there is one to override it with.
+    fn with_size(self, size: impl Into<Option<Size>>) -> Self {
+        let known_size = size.into().or(self.known_size);
+        Self { known_size, ..self }
     }
 
-    /// The estimate for an element of this list, or a value of this map.
-    fn child(&self, root: Option<&'e SizeBounds>, ty: &Type) -> Self {
-        let found = Self::at(1, self.position.step(root, SizeBounds::child), ty);
-        match self.element {
-            Size::UNKNOWN => found,
-            element => found.with_size(element),
+    /// Sets the size, unless it is known already.
+    fn or_size(self, size: Option<Size>) -> Self {
+        let known_size = self.known_size.or(size);
+        Self { known_size, ..self }
+    }
+
+    fn with_contents(self, contents: Option<Contents>) -> Self {
+        Self { contents, ..self }
+    }
+
+    /// The same value as the result of another expression, which has no position in the schema.
+    fn passed_on(self, cost: u64) -> Self {
+        Self {
+            cost,
+            position: SchemaPosition::Computed,
+            ..self
         }
     }
 }
 
-/// The size of a value if only its type is known.
-fn size_of(ty: &Type) -> Size {
+fn is_scalar(ty: &Type) -> bool {
     match ty {
-        Type::Bool
-        | Type::Int
-        | Type::Uint
-        | Type::Double
-        | Type::Timestamp
-        | Type::Duration
-        | Type::Null => Size::exactly(1),
-        _ => Size::UNKNOWN,
+        Type::Bool | Type::Int | Type::Uint | Type::Double | Type::Timestamp | Type::Duration => {
+            true
+        }
+        Type::Optional(value) => is_scalar(value),
+        _ => false,
     }
+}
+
+fn total(costs: impl IntoIterator<Item = u64>) -> u64 {
+    costs.into_iter().fold(0, u64::saturating_add)
+}
+
+/// The size of any one of these values.
+fn any_size(estimates: &[Estimate<'_>]) -> Size {
+    let sizes = estimates.iter().map(Estimate::size);
+    sizes.reduce(Size::union).unwrap_or(Size::exactly(0))
 }
 
 struct Estimator<'e> {
@@ -157,6 +202,12 @@ impl<'e> Estimator<'e> {
         with_stack(|| self.estimate(node))
     }
 
+    fn nodes<'n>(&mut self, nodes: impl IntoIterator<Item = &'n Node>) -> (Vec<Estimate<'e>>, u64) {
+        let estimates: Vec<_> = nodes.into_iter().map(|node| self.node(node)).collect();
+        let cost = total(estimates.iter().map(|estimate| estimate.cost));
+        (estimates, cost)
+    }
+
     fn estimate(&mut self, node: &Node) -> Estimate<'e> {
         let ty = &node.ty;
         match &node.expr {
@@ -164,168 +215,167 @@ impl<'e> Estimator<'e> {
             Expr::Name(name) => self.name(name, ty),
             Expr::Select(select) => {
                 let operand = self.node(&select.operand);
+                if select.is_test {
+                    return Estimate::computed(operand.cost, ty);
+                }
                 if select.is_optional {
                     return Estimate::computed(operand.cost.saturating_add(1), ty);
                 }
-                // A presence test only costs as much as its operand.
-                let selects = matches!(
+                let has_fields = matches!(
                     select.operand.ty,
-                    Type::Map(_) | Type::Object(_) | Type::Param(_)
+                    Type::Map(_) | Type::Object(_) | Type::Struct(_)
                 );
-                let selection_cost = u64::from(selects && !select.is_test);
-                let position = if select.is_test {
-                    SchemaPosition::Computed
-                } else {
-                    operand
-                        .position
-                        .step(self.root, |bounds| bounds.field(&select.field))
-                };
-                Estimate::at(operand.cost.saturating_add(selection_cost), position, ty)
+                let position = (operand.position).step(self.root, |at| at.field(&select.field));
+                Estimate::at(operand.cost.saturating_add(has_fields.into()), position, ty)
             }
-            Expr::Index(index) => {
-                let (operand, key) = (self.node(&index.operand), self.node(&index.key));
-                let cost = operand.cost.saturating_add(key.cost).saturating_add(1);
-                if index.is_optional {
-                    return Estimate::computed(cost, ty);
-                }
-                operand.child(self.root, ty).with_cost(cost)
-            }
+            Expr::Index(index) => self.index(index, ty),
             Expr::Call(call) => self.call(call, ty),
-            Expr::And(terms) | Expr::Or(terms) => Estimate::computed(self.sum(terms), ty),
+            Expr::And(terms) | Expr::Or(terms) => Estimate::computed(self.nodes(terms).1, ty),
             Expr::If(parts) => {
-                let [condition, then, otherwise] = &**parts;
-                let condition = self.node(condition).cost;
-                let (then, otherwise) = (self.node(then), self.node(otherwise));
-                let cost = condition.saturating_add(then.cost.max(otherwise.cost));
-                Estimate {
-                    size: then.size.union(otherwise.size),
-                    element: then.element.union(otherwise.element),
-                    ..Estimate::computed(cost, ty)
-                }
+                let [condition, then, otherwise] = (**parts).each_ref().map(|part| self.node(part));
+                let cost = condition.cost.saturating_add(then.cost.max(otherwise.cost));
+                Estimate::computed(cost, ty)
+                    .with_size(then.size().union(otherwise.size()))
+                    .with_contents(Contents::union(then.contents, otherwise.contents))
             }
             Expr::List(elements) => {
-                let mut list = Estimate::computed(LIST_COST, ty)
-                    .with_size(Size::exactly(elements.len() as u64));
-                let mut element: Option<Size> = None;
-                for item in elements {
-                    let found = self.node(&item.value);
-                    list.cost = list.cost.saturating_add(found.cost);
-                    element = Some(element.map_or(found.size, |size| size.union(found.size)));
-                }
-                list.element = element.unwrap_or(Size::exactly(0));
-                list
+                let (elements, cost) = self.nodes(elements.iter().map(|element| &element.value));
+                Estimate::computed(cost.saturating_add(LIST_COST), ty)
+                    .with_size(Size::exactly(elements.len() as u64))
+                    .with_contents(Some(Contents::list(any_size(&elements))))
             }
-            Expr::Map(entries) => {
-                let parts = entries.iter().flat_map(|entry| [&entry.key, &entry.value]);
-                let cost = self.sum(parts).saturating_add(MAP_COST);
-                Estimate::computed(cost, ty).with_size(Size::exactly(entries.len() as u64))
+            Expr::Map(entries) => self.map(entries, ty),
+            Expr::Struct(literal) => {
+                let (_, cost) = self.nodes(literal.fields.iter().map(|field| &field.value));
+                Estimate::computed(cost.saturating_add(STRUCT_COST), ty)
             }
-            Expr::Comprehension(comprehension) => self.comprehension(comprehension, ty),
+            Expr::Comprehension(comprehension) => match comprehension.kind {
+                Macro::OptMap | Macro::OptFlatMap => self.optional(comprehension, ty),
+                _ => self.comprehension(comprehension, ty),
+            },
             Expr::Bind(bind) => {
                 let value = self.node(&bind.value);
                 self.locals.push((bind.name.clone(), value));
                 let body = self.node(&bind.body);
                 self.locals.pop();
                 // Upstream expands this to a loop over an empty list, and charges for that list.
-                let cost = value.cost.saturating_add(body.cost);
-                body.with_cost(cost.saturating_add(LIST_COST))
+                body.passed_on(total([LIST_COST, value.cost, body.cost]))
             }
         }
     }
 
-    fn sum<'n>(&mut self, nodes: impl IntoIterator<Item = &'n Node>) -> u64 {
-        let costs = nodes.into_iter().map(|node| self.node(node).cost);
-        costs.fold(0, u64::saturating_add)
+    fn name(&self, name: &str, ty: &Type) -> Estimate<'e> {
+        if let Some((_, local)) = self.locals.iter().rev().find(|(local, _)| **local == *name) {
+            return Estimate::at(1, local.position, ty)
+                .or_size(local.known_size)
+                .with_contents(local.contents);
+        }
+        // Upstream takes any other name for `self`, even that of a type. Only this makes `type(self) == int` affordable.
+        let mut variables = self.variables.iter();
+        let bounds =
+            variables.find_map(|(variable, bounds)| (*variable == name).then_some(*bounds));
+        let position = (bounds.or(self.root)).map_or(SchemaPosition::Unknown, SchemaPosition::At);
+        Estimate::at(1, position, ty)
     }
 
-    fn name(&self, name: &str, ty: &Type) -> Estimate<'e> {
-        if let Some((_, estimate)) = self.locals.iter().rev().find(|(local, _)| **local == *name) {
-            return estimate.with_cost(1);
+    fn index(&mut self, index: &Index, ty: &Type) -> Estimate<'e> {
+        let (operand, key) = (self.node(&index.operand), self.node(&index.key));
+        let cost = total([operand.cost, key.cost, 1]);
+        if index.is_optional || matches!(index.operand.ty, Type::Optional(_)) {
+            return Estimate::computed(cost, ty);
         }
-        let variable = self
-            .variables
-            .iter()
-            .find(|(variable, _)| *variable == name);
-        let position = variable.map_or(SchemaPosition::Unknown, |(_, extent)| {
-            SchemaPosition::At(extent)
-        });
-        Estimate::at(1, position, ty)
+        let position = operand.position.step(self.root, SizeBounds::child);
+        Estimate::at(cost, position, ty).with_size(operand.contents.map(|contents| contents.value))
+    }
+
+    fn map(&mut self, entries: &[Entry], ty: &Type) -> Estimate<'e> {
+        let (keys, keys_cost) = self.nodes(entries.iter().map(|entry| &entry.key));
+        let (values, values_cost) = self.nodes(entries.iter().map(|entry| &entry.value));
+        let contents = Contents {
+            is_list: false,
+            key: any_size(&keys),
+            value: any_size(&values),
+        };
+        Estimate::computed(total([MAP_COST, keys_cost, values_cost]), ty)
+            .with_size(Size::exactly(entries.len() as u64))
+            .with_contents(Some(contents))
+    }
+
+    /// Upstream expands `optMap` to a conditional that evaluates the optional twice.
+    fn optional(&mut self, comprehension: &Comprehension, ty: &Type) -> Estimate<'e> {
+        let optional = self.node(&comprehension.range).cost;
+        let value = Estimate::computed(1, &Type::Dyn);
+        self.locals.push((comprehension.name.clone(), value));
+        let body = self.node(&comprehension.body).cost;
+        self.locals.pop();
+        let calls = 2 + u64::from(comprehension.kind == Macro::OptMap);
+        Estimate::computed(total([optional, optional, LIST_COST, calls, body]), ty)
     }
 
     /// Estimates a macro by the cost of the loop that upstream expands it to.
     fn comprehension(&mut self, comprehension: &Comprehension, ty: &Type) -> Estimate<'e> {
         let range = self.node(&comprehension.range);
         let n_locals = self.locals.len();
-        self.bind(comprehension, &range);
-        let filter = comprehension
-            .filter
-            .as_ref()
-            .map(|filter| self.node(filter).cost);
+        let variable = self.bind(comprehension, &range);
+        let (_, filter) = self.nodes(&comprehension.filter);
         let body = self.node(&comprehension.body);
         self.locals.truncate(n_locals);
-        if matches!(comprehension.kind, Macro::OptMap | Macro::OptFlatMap) {
-            let bound = range.cost.saturating_add(LIST_COST + 3);
-            let cost = range.cost.saturating_add(bound).saturating_add(body.cost);
-            return Estimate::computed(cost, ty);
-        }
-        let body_cost = body.cost.saturating_add(filter.unwrap_or(0));
         // The overhead of one iteration excludes its body.
-        let (setup, per_iteration, finish) = match comprehension.kind {
-            Macro::All => (0, 3, 1),
-            Macro::Exists => (0, 4, 1),
-            Macro::ExistsOne => (0, 2, 2),
-            Macro::Filter => (LIST_COST, LIST_COST + 3, 1),
-            Macro::Map => (LIST_COST, LIST_COST + 2, 1),
-            _ => (MAP_COST, 3, 1),
+        let (once, per_iteration) = match comprehension.kind {
+            Macro::All => (1, 3),
+            Macro::Exists => (1, 4),
+            Macro::ExistsOne => (2, 2),
+            Macro::Filter => (LIST_COST + 1, LIST_COST + 3),
+            Macro::TransformMap => (MAP_COST + 1, 3),
+            Macro::TransformMapEntry => (MAP_COST + 1, 2),
+            _ => (LIST_COST + 1, LIST_COST + 2),
         };
-        let iterations = range
-            .size
-            .max
-            .saturating_mul(body_cost.saturating_add(per_iteration));
-        let cost = range
-            .cost
-            .saturating_add(iterations)
-            .saturating_add(setup + finish);
-        let computed = Estimate::computed(cost, ty);
+        let iteration = total([filter, body.cost, per_iteration]);
+        let cost = total([range.cost, range.size().max.saturating_mul(iteration), once]);
+        let result = Estimate::computed(cost, ty);
+        let list_of = |element: Size| {
+            let contents = Contents::list(Size::up_to(element.max));
+            result.with_size(range.size()).with_contents(Some(contents))
+        };
         match comprehension.kind {
-            Macro::All | Macro::Exists | Macro::ExistsOne => computed,
-            Macro::Filter => Estimate {
-                size: Size::up_to(range.size.max),
-                element: range.child(self.root, ty).size,
-                ..computed
-            },
-            _ => Estimate {
-                size: Size::up_to(range.size.max),
-                element: body.size,
-                ..computed
-            },
+            Macro::All | Macro::Exists | Macro::ExistsOne => result,
+            Macro::Filter => list_of(variable.size()),
+            Macro::Map => list_of(body.size()),
+            Macro::SortBy => {
+                // The list is bound to a name, which is read twice, and then sorted by the list of its keys.
+                let (sorting, size) = calls::sort_cost(range.size(), &comprehension.body.ty);
+                Estimate::computed(total([cost, LIST_COST + 2, sorting]), ty).with_size(size)
+            }
+            _ => result.with_size(range.size()),
         }
     }
 
-    fn bind(&mut self, comprehension: &Comprehension, range: &Estimate<'e>) {
-        let ty = &comprehension.range.ty;
-        let is_map = matches!(ty, Type::Map(_) | Type::Object(_));
-        let inner = match ty {
-            Type::List(list) => &list.element,
-            Type::Map(map) => &map.1,
-            Type::Optional(value) => value,
-            _ => &Type::Dyn,
+    /// Binds the variables of a loop, and returns the first.
+    fn bind(&mut self, comprehension: &Comprehension, range: &Estimate<'e>) -> Estimate<'e> {
+        let (is_list, key_type, value_type) = match &comprehension.range.ty {
+            Type::List(list) => (true, &Type::Int, &list.element),
+            Type::Map(map) => (false, &map.0, &map.1),
+            _ => (false, &Type::Dyn, &Type::Dyn),
         };
-        let value = range.child(self.root, inner);
-        // Upstream has no separate bound for the keys of a map.
-        let key = match (is_map, range.position) {
-            (true, SchemaPosition::At(_)) => {
-                Estimate::computed(1, &Type::String).with_size(Size::up_to(0))
-            }
-            (true, _) => Estimate::computed(1, &Type::String),
-            (false, _) => Estimate::computed(1, &Type::Int),
+        let contents = range.contents;
+        let key = Estimate::at(1, range.position.step(self.root, SizeBounds::key), key_type)
+            .or_size(contents.map(|contents| contents.key));
+        let value = Estimate::at(
+            1,
+            range.position.step(self.root, SizeBounds::child),
+            value_type,
+        )
+        .or_size(contents.map(|contents| contents.value));
+        let is_list = contents.map_or(is_list, |contents| contents.is_list);
+        let first = if is_list && comprehension.second.is_none() {
+            value
+        } else {
+            key
         };
-        let bound = match (&comprehension.second, is_map) {
-            (Some(second), _) => vec![(comprehension.name.clone(), key), (second.clone(), value)],
-            (None, true) => vec![(comprehension.name.clone(), key)],
-            (None, false) => vec![(comprehension.name.clone(), value)],
-        };
-        self.locals.extend(bound);
+        self.locals.push((comprehension.name.clone(), first));
+        let second = comprehension.second.clone();
+        self.locals.extend(second.map(|name| (name, value)));
+        first
     }
 }
 

@@ -11,6 +11,9 @@ pub struct Environment {
     pub(super) variables: BTreeMap<String, Type>,
     pub(super) lazy: Option<(String, Arc<ObjectType>)>,
     pub(super) has_bind: bool,
+    /// Whether `Object{…}`, `JSONPatch{…}` and `jsonpatch.escapeKey` are declared.
+    pub(super) has_patch_types: bool,
+    pub(super) is_strict: bool,
 }
 
 impl Environment {
@@ -34,6 +37,14 @@ impl Environment {
     #[must_use]
     pub fn with_bind(mut self) -> Self {
         self.has_bind = true;
+        self
+    }
+
+    /// Checks expressions as strictly as upstream does: the result must not be `dyn`, a string cannot be compared with `null`,
+    /// and so on. This is for new expressions only, because stored ones were accepted without these checks and must go on working.
+    #[must_use]
+    pub fn strict(mut self) -> Self {
+        self.is_strict = true;
         self
     }
 

@@ -10,7 +10,6 @@ pub struct CompileError {
     /// The full message: each issue with its source line.
     text: String,
     pub(crate) issues: Vec<Issue>,
-    /// Whether the expression is valid but has the wrong result type.
     is_result_type_error: bool,
 }
 
@@ -48,6 +47,11 @@ impl CompileError {
             is_result_type_error: true,
             ..Self::without_position(message)
         }
+    }
+
+    /// Whether the expression is valid but has the wrong result type.
+    pub fn is_result_type_error(&self) -> bool {
+        self.is_result_type_error
     }
 
     /// The detail of the validation error for a field that contains the expression.

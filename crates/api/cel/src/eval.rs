@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use kontiki_base::limits::NESTING_DEPTH;
 
-use super::ast::{Call, Expr, Index, Literal, Node, Select, with_stack};
+use super::ast::{Call, Entry, Expr, Index, Literal, Node, Select, with_stack};
 use super::budget::Budget;
+use super::check::is_type_name;
 use super::error::EvalError;
 use super::functions;
 use super::program::Variables;
@@ -17,6 +18,8 @@ mod loops;
 const LIST_UNITS: u64 = 10;
 /// The cost of creating a map, without its entries.
 const MAP_UNITS: u64 = 30;
+/// The cost of creating a struct, without its fields.
+const STRUCT_UNITS: u64 = 40;
 
 /// Elements of a list, or terms of `&&` and `||`, that cost one unit together. Literals are free, so a long row of them would be
 /// unlimited work inside of a loop.
@@ -73,14 +76,12 @@ impl<'p, 'a> Evaluator<'p, 'a> {
             }
             Expr::Map(entries) => {
                 self.budget.charge(MAP_UNITS)?;
-                let mut items: Vec<(Value<'a>, Value<'a>)> = Vec::with_capacity(entries.len());
-                for entry in entries {
-                    let (key, value) = (self.evaluate(&entry.key)?, self.evaluate(&entry.value)?);
-                    if let Some(value) = unwrap_element(value, entry.is_optional)? {
-                        self.insert(&mut items, key, value)?;
-                    }
-                }
-                Ok(Value::map(items))
+                self.entries(entries).map(Value::map)
+            }
+            Expr::Struct(literal) => {
+                self.budget.charge(STRUCT_UNITS)?;
+                let fields = self.entries(&literal.fields)?;
+                Ok(Value::structure(Arc::clone(&literal.name), fields))
             }
             Expr::Comprehension(comprehension) => self.comprehension(comprehension),
             Expr::Bind(bind) => self.bind_variable(bind),
@@ -94,12 +95,27 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         Ok(value)
     }
 
-    fn insert(
+    fn entries(&mut self, entries: &'p [Entry]) -> Result<Vec<(Value<'a>, Value<'a>)>, EvalError> {
+        let mut items = Vec::with_capacity(entries.len());
+        for entry in entries {
+            let (key, value) = (self.evaluate(&entry.key)?, self.evaluate(&entry.value)?);
+            if let Some(value) = unwrap_element(value, entry.is_optional)? {
+                // In a literal, a later entry replaces one with the same key.
+                match self.position(&items, &key)? {
+                    Some(i) => items[i].1 = value,
+                    None => items.push((key, value)),
+                }
+            }
+        }
+        Ok(items)
+    }
+
+    /// The position of the entry with this key.
+    fn position(
         &mut self,
-        entries: &mut Vec<(Value<'a>, Value<'a>)>,
-        key: Value<'a>,
-        value: Value<'a>,
-    ) -> Result<(), EvalError> {
+        entries: &[(Value<'a>, Value<'a>)],
+        key: &Value<'a>,
+    ) -> Result<Option<usize>, EvalError> {
         if !matches!(
             key,
             Value::Bool(_) | Value::Int(_) | Value::Uint(_) | Value::String(_)
@@ -109,16 +125,12 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                 key.type_name()
             )));
         }
-        for (existing, _) in entries.iter() {
-            if existing.equals(&key, self.budget)? {
-                return Err(EvalError::failed(format!(
-                    "insert failed: key {} already exists",
-                    format_key(&key)
-                )));
+        for (i, (existing, _)) in entries.iter().enumerate() {
+            if existing.equals(key, self.budget)? {
+                return Ok(Some(i));
             }
         }
-        entries.push((key, value));
-        Ok(())
+        Ok(None)
     }
 
     fn name(&mut self, name: &str) -> EvalResult<'a> {
@@ -129,21 +141,10 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         if let Some(value) = self.variables.get(name) {
             return Ok(value);
         }
-        match name {
-            "bool"
-            | "int"
-            | "uint"
-            | "double"
-            | "string"
-            | "bytes"
-            | "list"
-            | "map"
-            | "null_type"
-            | "type"
-            | "google.protobuf.Timestamp"
-            | "google.protobuf.Duration" => Ok(Value::Type(name.into())),
-            _ => Err(EvalError::failed(format!("no such attribute(s): {name}"))),
+        if is_type_name(name) {
+            return Ok(Value::Type(name.into()));
         }
+        Err(EvalError::failed(format!("no such attribute(s): {name}")))
     }
 
     fn select(&mut self, select: &'p Select) -> EvalResult<'a> {
@@ -230,6 +231,12 @@ impl<'p, 'a> Evaluator<'p, 'a> {
         let mut arguments = Vec::with_capacity(call.arguments.len() + 1);
         if let Some(target) = &call.target {
             arguments.push(self.evaluate(target)?);
+        }
+        // The alternative to an optional is only evaluated if it is needed.
+        match (&*call.function, arguments.as_slice()) {
+            ("or", [found @ Value::Optional(Some(_))]) => return Ok(found.clone()),
+            ("orValue", [Value::Optional(Some(found))]) => return Ok((**found).clone()),
+            _ => {}
         }
         for argument in &call.arguments {
             arguments.push(self.evaluate(argument)?);

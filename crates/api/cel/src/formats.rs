@@ -1,8 +1,18 @@
 //! The named formats, such as `format.named('dns1123Label')`.
 
 use base64::Engine as _;
+use base64::engine::GeneralPurpose;
+use base64::engine::general_purpose::PAD;
 use chrono::{DateTime, NaiveDate};
 use kontiki_apimachinery::names;
+
+use super::url::Url;
+
+/// Go ignores the unused bits of the last character.
+pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    PAD.with_decode_allow_trailing_bits(true),
+);
 
 /// A named format. `check` returns error messages, and none for a valid string.
 pub struct Format {
@@ -52,10 +62,8 @@ pub(super) static FORMATS: &[Format] = &[
     Format {
         name: "uri",
         check: |text| {
-            error_unless(
-                url::Url::parse(text).is_ok() || text.starts_with('/'),
-                "invalid URI",
-            )
+            let error = Url::parse_request_uri(text).err();
+            error.iter().map(ToString::to_string).collect()
         },
     },
     Format {
@@ -64,10 +72,7 @@ pub(super) static FORMATS: &[Format] = &[
     },
     Format {
         name: "byte",
-        check: |text| {
-            let decoded = base64::engine::general_purpose::STANDARD.decode(text);
-            error_unless(decoded.is_ok(), "invalid base64")
-        },
+        check: |text| error_unless(is_base64(text), "invalid base64"),
     },
     Format {
         name: "date",
@@ -87,6 +92,11 @@ pub(super) static FORMATS: &[Format] = &[
     },
 ];
 
+/// Whether `text` has the format `byte`, which upstream does not grant to an empty string.
+pub fn is_base64(text: &str) -> bool {
+    !text.is_empty() && BASE64.decode(text).is_ok()
+}
+
 fn error_unless(holds: bool, message: &str) -> Vec<String> {
     if holds {
         Vec::new()
@@ -95,10 +105,20 @@ fn error_unless(holds: bool, message: &str) -> Vec<String> {
     }
 }
 
+/// Each dash is optional.
 fn is_uuid(text: &str) -> bool {
-    let groups: Vec<&str> = text.split('-').collect();
-    groups.iter().map(|group| group.len()).eq([8, 4, 4, 4, 12])
-        && text
-            .bytes()
-            .all(|byte| byte == b'-' || byte.is_ascii_hexdigit())
+    let rest = [8, 4, 4, 4, 12]
+        .into_iter()
+        .try_fold(text, |rest, n_digits| {
+            let rest = rest
+                .strip_prefix('-')
+                .filter(|_| n_digits != 8)
+                .unwrap_or(rest);
+            let (digits, rest) = rest.split_at_checked(n_digits)?;
+            digits
+                .bytes()
+                .all(|byte| byte.is_ascii_hexdigit())
+                .then_some(rest)
+        });
+    rest == Some("")
 }

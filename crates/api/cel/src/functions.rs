@@ -3,15 +3,19 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+pub(super) use self::extended_lists::sorted_by_keys;
+pub(super) use self::format::check_template;
 use self::overload::CallContext;
 pub(super) use self::overload::Overload;
 use super::ast::Call;
 use super::budget::Budget;
 use super::error::EvalError;
+use super::types::Type;
 use super::value::{EvalResult, Value};
 
 mod authz;
 mod conversions;
+mod extended_lists;
 mod extended_strings;
 mod format;
 mod lists;
@@ -21,12 +25,24 @@ mod operators;
 mod optional;
 mod overload;
 mod quantity;
-pub(super) mod regex;
+mod regex;
 mod semver;
 mod sets;
 mod strings;
 mod time;
 mod url;
+
+/// The types whose values can be sorted, with their names in signatures.
+pub(super) static ORDERED_TYPES: [(&str, Type); 8] = [
+    ("int", Type::Int),
+    ("uint", Type::Uint),
+    ("double", Type::Double),
+    ("bool", Type::Bool),
+    ("duration", Type::Duration),
+    ("timestamp", Type::Timestamp),
+    ("string", Type::String),
+    ("bytes", Type::Bytes),
+];
 
 static TABLE: LazyLock<BTreeMap<&'static str, Vec<Overload>>> = LazyLock::new(|| {
     let libraries = [
@@ -35,6 +51,7 @@ static TABLE: LazyLock<BTreeMap<&'static str, Vec<Overload>>> = LazyLock::new(||
         strings::table(),
         extended_strings::table(),
         lists::table(),
+        extended_lists::table(),
         regex::table(),
         url::table(),
         net::table(),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::ast::{
     Bind, Call, Comprehension, Element, Entry, Expr, Index, Literal, MAX_DEPTH, Macro, Node,
-    Select, with_stack,
+    Select, Struct, with_stack,
 };
 use super::lexer::{LiteralToken, Token, TokenKind, is_reserved, tokenize};
 
@@ -40,6 +40,9 @@ pub(super) fn parse(source: &str, has_bind: bool) -> Parsed {
     let node = parser.expression()?;
     match &parser.peek().kind {
         TokenKind::End => Ok(node),
+        // The parser of cel-go recovers from a single surplus token, and names that differently.
+        _ if parser.next + 2 == parser.tokens.len() => (parser.unexpected("<EOF>"))
+            .map_err(|(offset, text)| (offset, text.replacen("mismatched", "extraneous", 1))),
         _ => parser.unexpected("<EOF>"),
     }
 }
@@ -208,12 +211,13 @@ impl Parser {
                     is_optional,
                 };
                 node = Self::node(offset, child_depth, Expr::Index(Box::new(index)))?;
-            } else if self.is_next("{") && Select::qualified(&node).is_some() {
-                let name = Select::qualified(&node).unwrap_or_default();
-                return Err((
-                    offset,
-                    format!("undeclared reference to '{name}' (in container '')"),
-                ));
+            } else if self.is_next("{")
+                && let Some(name) = Select::qualified(&node)
+            {
+                self.next += 1;
+                let (fields, child_depth) = self.entries(Self::field_name)?;
+                let name = name.into();
+                node = Self::node(offset, child_depth, Expr::Struct(Struct { name, fields }))?;
             } else {
                 return Ok(node);
             }
@@ -338,10 +342,25 @@ impl Parser {
     }
 
     fn map(&mut self, offset: u32) -> Parsed {
+        let (entries, child_depth) = self.entries(Self::expression)?;
+        Self::node(offset, child_depth, Expr::Map(entries))
+    }
+
+    fn field_name(&mut self) -> Parsed {
+        let (TokenKind::Name(name) | TokenKind::Quoted(name)) = self.peek().kind.clone() else {
+            return self.unexpected("IDENTIFIER");
+        };
+        self.next += 1;
+        // Errors about a field point to its colon.
+        Self::node(self.peek().offset, 0, Expr::Literal(Literal::String(name)))
+    }
+
+    /// Parses the entries of a map or a struct up to the closing brace. Also returns the depth of the deepest.
+    fn entries(&mut self, key: fn(&mut Self) -> Parsed) -> Result<(Vec<Entry>, u16), Issue> {
         let (mut entries, mut child_depth) = (Vec::new(), 0);
         while !self.consume("}") {
             let is_optional = self.consume("?");
-            let key = self.expression()?;
+            let key = key(self)?;
             self.expect(":")?;
             let value = self.expression()?;
             child_depth = key.depth.max(value.depth).max(child_depth);
@@ -354,7 +373,7 @@ impl Parser {
                 self.expect(",")?;
             }
         }
-        Self::node(offset, child_depth, Expr::Map(entries))
+        Ok((entries, child_depth))
     }
 
     fn call(offset: u32, function: &str, target: Option<Node>, arguments: Vec<Node>) -> Parsed {

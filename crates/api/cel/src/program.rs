@@ -37,7 +37,7 @@ impl Program {
         let mut root = parse(source, environment.has_bind)
             .map_err(|issue| CompileError::new(source, vec![issue]))?;
         let mut checker = Checker::new(environment);
-        let result = checker.check(&mut root);
+        let result = checker.check(&mut root).resolved();
         if checker.issues.is_empty() {
             Ok(Self { root, result })
         } else {
@@ -52,13 +52,18 @@ impl Program {
         results: &[Type],
     ) -> Result<Self, CompileError> {
         let program = Self::compile(source, environment)?;
-        if program.result.is_dyn() || results.contains(&program.result) {
+        let result = &program.result;
+        if results.contains(result) || result.is_dyn() && !environment.is_strict {
             return Ok(program);
         }
         let names: Vec<String> = results.iter().map(type_name).collect();
         Err(CompileError::result(match names.as_slice() {
-            [one] => format!("must evaluate to {one}"),
-            several => format!("must evaluate to one of [{}]", several.join(" ")),
+            [one] => format!("must evaluate to {one} but got {}", type_name(result)),
+            several => format!(
+                "must evaluate to one of [{}] but got {}",
+                several.join(" "),
+                type_name(result)
+            ),
         }))
     }
 

@@ -142,7 +142,9 @@ fn libraries() {
         "['a', 'b'].join('-') == 'a-b' && 'AbC'.lowerAscii() == 'abc' && 'aB'.upperAscii() == 'AB'",
         "'aaa'.replace('a', 'b', 2) == 'bba' && 'a,b,c'.split(',', 2) == ['a', 'b,c'] && 'ab'.split('') == ['a', 'b']",
         "'tacocat'.substring(4) == 'cat' && 'tacocat'.substring(0, 4) == 'taco' && '  x '.trim() == 'x'",
-        "'%s has %d of %.2f %x'.format(['a', 3, 1.5, 255]) == 'a has 3 of 1.50 ff' && '%s'.format([[1, 'b']]) == '[1, b]'",
+        "'%s has %d of %.2f %x'.format(['a', 3, 1.5, 255]) == 'a has 3 of 1.50 ff' && '%s'.format([[1, 'b']]) == '[1, \"b\"]'",
+        "'%.1f %s'.format([-1234567.0, {'a': 1.5}]) == '-1,234,567.0 {\"a\":1.500000}' && 'ab'.indexOf('b', 9) == -1",
+        "string(1e6) == '1e+06' && string(123456.0) == '123456' && duration('1.5s').getMilliseconds() == 1500",
         "strings.quote('a\"b') == '\"a\\\\\"b\"'",
         "'abc-123'.find('[0-9]+') == '123' && '1a2b'.findAll('[0-9]') == ['1', '2'] && 'ab'.matches('^a') && matches('ab', 'b$')",
         "url('https://u.example:8443/p/a?x=1&x=2').getHost() == 'u.example:8443' && url('/path').getScheme() == '' && !isURL('nonsense')",
@@ -159,6 +161,48 @@ fn libraries() {
         "duration('1h').getMinutes() == 60 && timestamp('2026-01-01T00:00:00Z') + duration('1h') == timestamp('2026-01-01T01:00:00Z')",
         "timestamp('2026-01-01T00:00:00Z') - timestamp('2025-12-31T23:00:00Z') == duration('3600s') && string(duration('1.5s')) == '1.5s'",
     ]);
+}
+
+#[test]
+fn list_and_optional_extensions() {
+    assert_all_true(&[
+        "[3, 1, 3].sort().distinct() == [1, 3] && ['b', 'a'].sort().reverse() == ['b', 'a']",
+        "[[1], [2, 3]].flatten() == [1, 2, 3] && [[[1]]].flatten(2) == [1] && lists.range(4).slice(1, 3) == [1, 2]",
+        "object.spec.ports.sortBy(p, -p.port).map(p, p.port) == [443, 80]",
+        "[1, 2].first().value() == 1 && [1, 2].last().value() == 2 && ![].last().hasValue()",
+        "optional.unwrap([optional.of(1), optional.none()]) == [1] && [optional.of(1)].unwrapOpt() == [1]",
+        "optional.of(1).orValue(1 / 0) == 1 && sign(quantity('-1')) == -1",
+    ]);
+}
+
+#[test]
+fn urls_are_not_normalized() {
+    assert_all_true(&[
+        "url('HTTPS://A.example:443').getHost() == 'A.example:443' && url('https://[::1]:443').getHostname() == '::1'",
+        "url('https://a').getEscapedPath() == '' && url('https://a/b/../c d#e').getEscapedPath() == '/b/../c%20d'",
+        "url('/?a=1+2&b;c=3&d').getQuery() == {'a': ['1 2'], 'd': ['']} && url('mailto:a@b').getScheme() == 'mailto'",
+        "isURL('http://a:99999') && !isURL('http://a:b') && !isURL('http://a/%zz') && !isURL('http://a b')",
+    ]);
+}
+
+#[test]
+fn only_new_expressions_are_checked_strictly() {
+    for source in [
+        "object.paused",
+        "object.?paused.orValue(false)",
+        "self.name == null",
+        "[object.a, 'b'].size() == 2",
+        "size(self) == 1",
+        "'%d'.format([self.name]) == ''",
+        "self.pause == duration('1d')",
+        r"self.name.matches(r'\u0041')",
+        "quantity('1').sign() == 1",
+    ] {
+        let compiles =
+            |environment| Program::compile_expecting(source, &environment, &[Type::Bool]).is_ok();
+        assert!(compiles(environment()), "{source}");
+        assert!(!compiles(environment().strict()), "{source}");
+    }
 }
 
 #[test]
@@ -191,8 +235,8 @@ fn compile_errors_match_upstream() {
         ),
         (
             "'a'.matches('[')",
-            "ERROR: <input>:1:12: invalid matches argument: error parsing regexp: unclosed character class: `[`\n | \
-             'a'.matches('[')\n | ...........^",
+            "ERROR: <input>:1:13: invalid matches argument: error parsing regexp: missing closing ]: `[`\n | \
+             'a'.matches('[')\n | ............^",
         ),
         (
             "has(self)",
@@ -206,7 +250,7 @@ fn compile_errors_match_upstream() {
     assert_eq!(positions, [(1, 1), (2, 2)]);
     let error =
         Program::compile_expecting("1 + 1", &environment(), &[Type::Bool]).expect_err("an int");
-    assert_eq!(error.to_string(), "must evaluate to bool");
+    assert_eq!(error.to_string(), "must evaluate to bool but got int");
 }
 
 #[test]

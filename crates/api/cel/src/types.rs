@@ -10,6 +10,8 @@ use super::lexer::is_reserved;
 pub enum Type {
     /// Only known at run time.
     Dyn,
+    /// The element type of `[]`, `{}` and `optional.none()`, which gives way to any type that it is combined with.
+    Unbound,
     Null,
     Bool,
     Int,
@@ -24,6 +26,8 @@ pub enum Type {
     Map(Arc<(Type, Type)>),
     /// An object with declared fields.
     Object(Arc<ObjectType>),
+    /// The type of a struct literal, such as `Object.spec` or `JSONPatch`.
+    Struct(Arc<str>),
     Optional(Arc<Type>),
     /// The type of types.
     Type,
@@ -168,54 +172,87 @@ impl Type {
 
     /// Whether the type is only known at run time.
     pub(super) fn is_dyn(&self) -> bool {
-        matches!(self, Self::Dyn | Self::Param(_))
+        matches!(self, Self::Dyn | Self::Unbound | Self::Param(_))
     }
 
-    /// Whether a value of type `other` is assignable to this type. Binds type parameters at their first occurrence.
-    pub(super) fn accepts(&self, other: &Self, bound: &mut [Option<Self>; 2]) -> bool {
+    /// Whether a value of type `other` can be passed for a parameter of this type. A type parameter is bound to the most general
+    /// of its arguments.
+    pub(super) fn accepts(&self, other: &Self, bound: &mut [Self; 2], is_strict: bool) -> bool {
         match (self, other) {
             (Self::Param(i), other) => {
-                let i = usize::from(*i);
-                match bound[i].clone() {
-                    None => bound[i] = Some(other.clone()),
-                    Some(Self::Dyn) if !other.is_dyn() => bound[i] = Some(other.clone()),
-                    Some(previous) => return previous.is_compatible(other),
-                }
-                true
+                let bound = &mut bound[usize::from(*i)];
+                let unified = bound.unify(other, is_strict);
+                unified.map(|unified| *bound = unified).is_some()
             }
-            (Self::Dyn, _) | (_, Self::Dyn) => true,
-            (Self::List(a), Self::List(b)) => a.element.accepts(&b.element, bound),
-            (Self::Map(a), Self::Map(b)) => a.0.accepts(&b.0, bound) && a.1.accepts(&b.1, bound),
-            (Self::Map(a), Self::Object(_)) => a.0.accepts(&Self::String, bound),
-            (Self::Optional(a), Self::Optional(b)) => a.accepts(b, bound),
-            (a, b) => a.is_compatible(b),
+            (Self::List(a), Self::List(b)) => a.element.accepts(&b.element, bound, is_strict),
+            (Self::Map(a), Self::Map(b)) => {
+                a.0.accepts(&b.0, bound, is_strict) && a.1.accepts(&b.1, bound, is_strict)
+            }
+            (Self::Optional(a), Self::Optional(b)) => a.accepts(b, bound, is_strict),
+            // The elements of a `dyn` value are `dyn` too.
+            (Self::List(a), Self::Dyn) => a.element.accepts(other, bound, is_strict),
+            (Self::Optional(a), Self::Dyn) => a.accepts(other, bound, is_strict),
+            (a, b) => a.unify(b, is_strict).is_some(),
         }
     }
 
-    /// Whether the two types may be in the same list, or on the two sides of `==`.
-    pub(super) fn is_compatible(&self, other: &Self) -> bool {
-        match (self, other) {
-            (a, b) if a.is_dyn() || b.is_dyn() => true,
-            // A schema can declare any value nullable.
-            (Self::Null, _) | (_, Self::Null) => true,
-            (Self::List(a), Self::List(b)) => a.element.is_compatible(&b.element),
-            (Self::Map(a), Self::Map(b)) => a.0.is_compatible(&b.0) && a.1.is_compatible(&b.1),
-            (Self::Optional(a), Self::Optional(b)) => a.is_compatible(b),
-            (Self::Object(_), Self::Map(b)) | (Self::Map(b), Self::Object(_)) => {
-                b.0.is_compatible(&Self::String)
+    /// The more general of two types, if they may be in the same list or on the two sides of `==`.
+    pub(super) fn unify(&self, other: &Self, is_strict: bool) -> Option<Self> {
+        Some(match (self, other) {
+            (Self::Unbound, other) | (other, Self::Unbound) => other.clone(),
+            (a, b) if a.is_dyn() || b.is_dyn() => Self::Dyn,
+            (Self::Null, other) | (other, Self::Null) if !is_strict || other.is_nullable() => {
+                other.clone()
             }
-            (a, b) => a == b,
-        }
+            (Self::List(a), Self::List(b)) => Self::list(a.element.unify(&b.element, is_strict)?),
+            (Self::Map(a), Self::Map(b)) => {
+                Self::map(a.0.unify(&b.0, is_strict)?, a.1.unify(&b.1, is_strict)?)
+            }
+            (Self::Optional(a), Self::Optional(b)) => Self::optional(a.unify(b, is_strict)?),
+            (Self::Object(_), Self::Map(map)) | (Self::Map(map), Self::Object(_)) if !is_strict => {
+                map.0.unify(&Self::String, is_strict).map(|_| Self::Dyn)?
+            }
+            (Self::Object(a), Self::Object(b)) if Arc::ptr_eq(a, b) => self.clone(),
+            (a, b) => (a == b).then(|| a.clone())?,
+        })
+    }
+
+    /// Whether cel-go lets `null` stand for a value of this type.
+    fn is_nullable(&self) -> bool {
+        matches!(
+            self,
+            Self::Null
+                | Self::Object(_)
+                | Self::Struct(_)
+                | Self::Opaque(_)
+                | Self::Optional(_)
+                | Self::Timestamp
+                | Self::Duration
+        )
     }
 
     /// Substitutes the bound types for the type parameters.
-    pub(super) fn substitute(&self, bound: &[Option<Self>; 2]) -> Self {
-        match self {
-            Self::Param(i) => bound[usize::from(*i)].clone().unwrap_or(Self::Dyn),
-            Self::List(list) => Self::list(list.element.substitute(bound)),
-            Self::Map(map) => Self::map(map.0.substitute(bound), map.1.substitute(bound)),
-            Self::Optional(value) => Self::optional(value.substitute(bound)),
+    pub(super) fn substitute(&self, bound: &[Self; 2]) -> Self {
+        self.map_leaves(&|leaf| match leaf {
+            Self::Param(i) => bound[usize::from(*i)].clone(),
             other => other.clone(),
+        })
+    }
+
+    /// Replaces what is still unbound at the end of an expression by `dyn`.
+    pub(super) fn resolved(&self) -> Self {
+        self.map_leaves(&|leaf| match leaf {
+            Self::Unbound => Self::Dyn,
+            other => other.clone(),
+        })
+    }
+
+    fn map_leaves(&self, change: &impl Fn(&Self) -> Self) -> Self {
+        match self {
+            Self::List(list) => Self::list(list.element.map_leaves(change)),
+            Self::Map(map) => Self::map(map.0.map_leaves(change), map.1.map_leaves(change)),
+            Self::Optional(value) => Self::optional(value.map_leaves(change)),
+            leaf => change(leaf),
         }
     }
 }
@@ -223,7 +260,7 @@ impl Type {
 impl fmt::Display for Type {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Dyn => f.write_str("dyn"),
+            Self::Dyn | Self::Unbound => f.write_str("dyn"),
             Self::Null => f.write_str("null"),
             Self::Bool => f.write_str("bool"),
             Self::Int => f.write_str("int"),
@@ -236,6 +273,7 @@ impl fmt::Display for Type {
             Self::List(list) => write!(f, "list({})", list.element),
             Self::Map(map) => write!(f, "map({}, {})", map.0, map.1),
             Self::Object(object) => f.write_str(&object.name),
+            Self::Struct(name) => f.write_str(name),
             Self::Optional(value) => write!(f, "optional_type({value})"),
             Self::Type => f.write_str("type"),
             Self::Opaque(name) => f.write_str(name),

@@ -14,6 +14,7 @@ use super::authorizer::Authz;
 use super::error::EvalError;
 use super::formats::Format;
 use super::types::{ListType, ObjectType, Type};
+use super::url::Url;
 
 mod compare;
 mod json;
@@ -42,7 +43,7 @@ pub enum Value<'a> {
     Optional(Option<Arc<Value<'a>>>),
     /// A type, identified by its name.
     Type(Arc<str>),
-    Url(Arc<url::Url>),
+    Url(Arc<Url>),
     Ip(IpAddr),
     Cidr(Cidr),
     Quantity(Quantity),
@@ -64,6 +65,8 @@ pub enum List<'a> {
 pub enum Map<'a> {
     /// Created by the expression, in insertion order.
     Owned(Arc<Nested<(Value<'a>, Value<'a>)>>),
+    /// Created by a struct literal of the named type.
+    Struct(Arc<str>, Arc<Nested<(Value<'a>, Value<'a>)>>),
     /// Borrowed from the input, with the type of its values.
     Json(&'a serde_json::Map<String, Json>, &'a Type),
     /// Borrowed from the input, with declared fields.
@@ -81,9 +84,17 @@ impl<'a> Value<'a> {
     }
 
     pub fn map(entries: Vec<(Self, Self)>) -> Self {
+        Self::Map(Map::Owned(Self::nested_entries(entries)))
+    }
+
+    pub(super) fn structure(name: Arc<str>, fields: Vec<(Self, Self)>) -> Self {
+        Self::Map(Map::Struct(name, Self::nested_entries(fields)))
+    }
+
+    fn nested_entries(entries: Vec<(Self, Self)>) -> Arc<Nested<(Self, Self)>> {
         // Keys are scalars.
         let child_depth = entries.iter().map(|(_, value)| value.depth()).max();
-        Self::Map(Map::Owned(Arc::new(Nested::new(entries, child_depth))))
+        Arc::new(Nested::new(entries, child_depth))
     }
 
     /// An optional that holds a value.
@@ -194,12 +205,16 @@ impl<'a> List<'a> {
 impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match self {
-            Self::Owned(entries) => entries.len(),
+            Self::Owned(entries) | Self::Struct(_, entries) => entries.len(),
             Self::Json(object, _) => object.len(),
             Self::Object(object, ty) => ty
                 .fields
                 .values()
-                .filter(|field| object.contains_key(&field.json))
+                .filter(|field| {
+                    object
+                        .get(&field.json)
+                        .is_some_and(|value| !value.is_null())
+                })
                 .count(),
         }
     }
@@ -214,7 +229,7 @@ impl<'a> Map<'a> {
         budget: &mut super::Budget,
     ) -> Result<Option<Value<'a>>, EvalError> {
         let name = match (self, key) {
-            (Self::Owned(entries), key) => {
+            (Self::Owned(entries) | Self::Struct(_, entries), key) => {
                 for (candidate, value) in entries.iter() {
                     if candidate.equals(key, budget)? {
                         return Ok(Some(value.clone()));
@@ -226,7 +241,7 @@ impl<'a> Map<'a> {
             _ => return Ok(None),
         };
         Ok(match self {
-            Self::Owned(_) => None,
+            Self::Owned(_) | Self::Struct(..) => None,
             Self::Json(object, ty) => object
                 .get(name.as_str())
                 .map(|value| Value::from_typed_json(value, ty)),
@@ -239,7 +254,7 @@ impl<'a> Map<'a> {
 
     pub fn entries(&self) -> Vec<(Value<'a>, Value<'a>)> {
         match self {
-            Self::Owned(entries) => entries.to_vec(),
+            Self::Owned(entries) | Self::Struct(_, entries) => entries.to_vec(),
             Self::Json(object, ty) => object
                 .iter()
                 .map(|(key, value)| {

@@ -1,36 +1,67 @@
 //! The estimated cost of function calls, following cel-go's `functionCost` and Kubernetes' `library/cost.go`.
 
-use super::{Estimate, Estimator, Size};
-use crate::ast::{Call, Expr, Literal};
+use super::size_bounds::SchemaPosition;
+use super::{Contents, Estimate, Estimator, LIST_COST, Size, total};
+use crate::ast::{Call, Expr, Literal, Node};
 use crate::types::Type;
 
 /// The cost of an authorization check. At most two fit into one expression.
 const CHECK_COST: u64 = 350_000;
-/// Upstream's assumed length of a named format's regular expression.
-const FORMAT_PATTERN_BYTES: u64 = 128;
+/// Upstream's assumed number of states in a named format's regular expression.
+const FORMAT_PATTERN_STATES: u64 = 32;
+/// The cost of comparing two named formats.
+const FORMAT_COMPARISON_COST: u64 = 7;
+/// The costs of comparing a network with an address, and with another network.
+const CONTAINS_IP_COST: u64 = 4;
+const CONTAINS_CIDR_COST: u64 = 7;
 
-/// The receiver and the arguments of a call.
-struct Operands<'e> {
-    target: Option<Estimate<'e>>,
-    target_type: Type,
-    arguments: Vec<Estimate<'e>>,
-    types: Vec<Type>,
+/// The cost of a call without its operands, and the size of its result if that is known more precisely than from its type.
+type CallCost = (u64, Option<Size>);
+
+/// The operands of a call. The receiver of a member call is the first.
+struct Operands<'c, 'e> {
+    nodes: Vec<&'c Node>,
+    estimates: Vec<Estimate<'e>>,
 }
 
-impl Operands<'_> {
-    fn size(&self, idx: usize) -> Size {
-        self.arguments
-            .get(idx)
-            .map_or(Size::UNKNOWN, |argument| argument.size)
+impl Operands<'_, '_> {
+    fn size(&self, i: usize) -> Size {
+        self.estimates.get(i).map_or(Size::UNKNOWN, Estimate::size)
     }
 
-    fn target(&self) -> Size {
-        self.target
-            .map_or_else(|| self.size(0), |target| target.size)
+    fn ty(&self, i: usize) -> &Type {
+        self.nodes.get(i).map_or(&Type::Dyn, |node| &node.ty)
     }
 
-    fn may_have_argument(&self, matches: fn(&Type) -> bool) -> bool {
-        self.types.iter().any(|ty| matches(ty) || ty.is_dyn())
+    /// Whether the overload for operands of such types can be the one that is called.
+    fn may_all_be(&self, matches: fn(&Type) -> bool) -> bool {
+        (self.nodes.iter()).all(|node| matches(&node.ty) || node.ty.is_dyn())
+    }
+
+    /// The least cost of the call: 1 if the types leave open which overload it is.
+    fn floor(&self) -> u64 {
+        self.may_all_be(|_| false).into()
+    }
+
+    fn integer(&self, i: usize) -> Option<i64> {
+        match self.nodes.get(i)?.expr {
+            Expr::Literal(Literal::Int(value)) => Some(value),
+            _ => None,
+        }
+    }
+
+    /// An operand that is a literal count, or else `default`.
+    fn count(&self, i: usize, default: u64) -> u64 {
+        (self.integer(i)).map_or(default, |value| value.max(0).unsigned_abs())
+    }
+
+    /// The size of the receiver's elements, which upstream only knows from a schema.
+    fn element_size(&self) -> Size {
+        let bounds = match self.estimates.first().map(|list| list.position) {
+            Some(SchemaPosition::At(bounds)) => bounds.child(),
+            _ => None,
+        };
+        bounds.map_or(Size::UNKNOWN, |bounds| Size::up_to(bounds.max))
     }
 }
 
@@ -38,144 +69,73 @@ fn is_string_or_bytes(ty: &Type) -> bool {
     matches!(ty, Type::String | Type::Bytes)
 }
 
-/// The cost of a regex match: the length of the text times the number of states, estimated as a quarter of the pattern length.
-fn match_cost(text: Size, pattern: Size) -> u64 {
-    let text = text.plus(Size::exactly(1)).traversal_cost();
-    text.saturating_mul(pattern.max.div_ceil(4))
-}
-
 impl<'e> Estimator<'e> {
     pub(super) fn call(&mut self, call: &Call, ty: &Type) -> Estimate<'e> {
-        let target = call.target.as_ref().map(|target| self.node(target));
-        let arguments: Vec<Estimate<'e>> = call
-            .arguments
-            .iter()
-            .map(|argument| self.node(argument))
-            .collect();
-        let arguments_cost = target
-            .iter()
-            .chain(&arguments)
-            .fold(0u64, |sum, estimate| sum.saturating_add(estimate.cost));
-        let operands = Operands {
-            target,
-            target_type: call
-                .target
-                .as_ref()
-                .map_or(Type::Dyn, |target| target.ty.clone()),
-            types: call
-                .arguments
-                .iter()
-                .map(|argument| argument.ty.clone())
-                .collect(),
-            arguments,
+        let target = call.target.as_deref();
+        let nodes: Vec<&Node> = target.into_iter().chain(&call.arguments).collect();
+        let (estimates, operands_cost) = self.nodes(nodes.iter().copied());
+        let contents = match (&*call.function, estimates.as_slice()) {
+            ("dyn", [value]) => return value.passed_on(operands_cost.saturating_add(1)),
+            ("_+_", [a, b]) => Contents::union(a.contents, b.contents),
+            _ => None,
         };
-        let (own, size) = call_cost(call, &operands);
-        let computed = Estimate::computed(arguments_cost.saturating_add(own), ty);
-        match size {
-            Some(size) => computed.with_size(size),
-            None => computed,
-        }
+        let operands = Operands { nodes, estimates };
+        let (own, size) = string_cost(call, &operands)
+            .or_else(|| list_cost(&call.function, &operands))
+            .unwrap_or_else(|| other_cost(call, &operands));
+        Estimate::computed(operands_cost.saturating_add(own), ty)
+            .with_size(size)
+            .with_contents(contents)
     }
 }
 
-/// The cost of a call without its arguments, and the size of its result if that is known more precisely than from its type.
-fn call_cost(call: &Call, operands: &Operands<'_>) -> (u64, Option<Size>) {
-    let (target, first) = (operands.target(), operands.size(0));
-    match &*call.function {
-        "check" => (CHECK_COST, None),
-        "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
-            (list_scan_cost(operands), None)
-        }
-        "lowerAscii" | "upperAscii" | "substring" | "trim" => {
-            (target.traversal_cost(), Some(target))
+fn string_cost(call: &Call, operands: &Operands<'_, '_>) -> Option<CallCost> {
+    let (text, second) = (operands.size(0), operands.size(1));
+    let (is_member, read) = (call.target.is_some(), text.traversal_cost());
+    // The length of the text times the number of states, which is estimated as a quarter of the pattern's length.
+    let match_cost = || {
+        let text = text.plus(Size::exactly(1)).traversal_cost();
+        text.saturating_mul(second.cost(0.25))
+    };
+    Some(match &*call.function {
+        "lowerAscii" | "upperAscii" | "substring" | "trim" | "url" | "jsonpatch.escapeKey" => {
+            (read, Some(text))
         }
         "replace" => (
-            target.max.div_ceil(5),
-            Some(replaced_size(target, first, operands.size(1))),
+            text.cost(0.2),
+            Some(replaced_size(text, second, operands.size(2))),
         ),
-        "split" => (
-            target.max.div_ceil(5),
-            Some(Size::up_to(max_split_parts(call, target))),
+        "split" => {
+            let n_parts = operands.integer(2).map_or(text.max, i64::cast_unsigned);
+            (text.cost(0.2), Some(Size::up_to(n_parts)))
+        }
+        // Upstream has no estimate for the global form of `matches`, nor for `isURL`, so they cost 1 for any length.
+        "matches" if is_member => (match_cost(), None),
+        "find" | "findAll" => (match_cost(), Some(Size::up_to(text.max))),
+        "contains" => (read.saturating_mul(second.traversal_cost()), None),
+        "startsWith" | "endsWith" => (second.traversal_cost(), None),
+        "format" | "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver"
+        | "isSemver" => (read, None),
+        "ip" if !is_member => (read, None),
+        "ip.isCanonical" => (text.cost(0.2), None),
+        "validate" => (
+            (second.traversal_cost()).saturating_mul(FORMAT_PATTERN_STATES),
+            None,
         ),
-        "join" => {
-            let size = joined_size(operands);
-            (size.traversal_cost(), Some(size))
+        "strings.quote" => (
+            read,
+            Some(text.plus(Size::up_to(text.max)).plus(Size::exactly(2))),
+        ),
+        "bytes" if operands.may_all_be(|ty| *ty == Type::String) => {
+            let max = text.max.saturating_mul(4);
+            (read.max(operands.floor()), Some(Size { max, ..text }))
         }
-        "matches" => match operands.target {
-            Some(text) => (match_cost(text.size, first), None),
-            // Upstream only has an estimate for the member form.
-            None => (1, None),
-        },
-        "find" | "findAll" => (match_cost(target, first), Some(Size::up_to(target.max))),
-        "contains" => {
-            let cost = target
-                .traversal_cost()
-                .saturating_mul(first.traversal_cost());
-            (cost, None)
+        "string" if operands.may_all_be(|ty| *ty == Type::Bytes) => {
+            let min = text.min / 4;
+            (read.max(operands.floor()), Some(Size { min, ..text }))
         }
-        "startsWith" | "endsWith" => (first.traversal_cost(), None),
-        // `isURL` is missing on purpose: upstream has no estimate for it, so it costs 1 for any length.
-        "url" | "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver" => {
-            (first.traversal_cost(), None)
-        }
-        "ip" if operands.target.is_none() => (first.traversal_cost(), None),
-        "ip.isCanonical" => (first.max.div_ceil(5), None),
-        "validate" => {
-            let pattern = Size::exactly(FORMAT_PATTERN_BYTES);
-            (match_cost(first, pattern), None)
-        }
-        "format" => (target.traversal_cost(), None),
-        "strings.quote" => {
-            let quoted = Size {
-                min: first.min.saturating_add(2),
-                max: first.max.saturating_mul(2).saturating_add(2),
-            };
-            (first.traversal_cost(), Some(quoted))
-        }
-        "bytes" if operands.may_have_argument(|ty| *ty == Type::String) => {
-            let max_size = first.max.saturating_mul(4);
-            let size = Size {
-                min: first.min,
-                max: max_size,
-            };
-            (first.traversal_cost(), Some(size))
-        }
-        "string" if operands.may_have_argument(|ty| *ty == Type::Bytes) => {
-            let size = Size {
-                min: first.min / 4,
-                max: first.max,
-            };
-            (first.traversal_cost(), Some(size))
-        }
-        "@in" if matches!(operands.types.get(1), Some(Type::Map(_) | Type::Object(_))) => (1, None),
-        "@in" => (operands.size(1).max, None),
-        "_+_" => addition_cost(operands),
-        "_==_" | "_!=_" => (comparison_cost(operands), None),
-        "_<_" | "_<=_" | "_>_" | "_>=_" if operands.may_have_argument(is_string_or_bytes) => {
-            (comparison_cost(operands).max(1), None)
-        }
-        _ => (1, None),
-    }
-}
-
-/// The cost of visiting each element of a list once, and of reading it if it is a string or bytes.
-fn list_scan_cost(operands: &Operands<'_>) -> u64 {
-    let Some(target) = &operands.target else {
-        return 1;
-    };
-    let Type::List(list) = &operands.target_type else {
-        return target.size.traversal_cost();
-    };
-    let element = if is_string_or_bytes(&list.element) {
-        target
-            .child(None, &list.element)
-            .size
-            .traversal_cost()
-            .saturating_add(1)
-    } else {
-        1
-    };
-    target.size.max.saturating_mul(element)
+        _ => return None,
+    })
 }
 
 fn replaced_size(text: Size, pattern: Size, replacement: Size) -> Size {
@@ -195,45 +155,94 @@ fn replaced_size(text: Size, pattern: Size, replacement: Size) -> Size {
     Size::up_to(max_size)
 }
 
-/// The maximum number of parts that `split` returns: its literal limit, or else the length of the string.
-fn max_split_parts(call: &Call, text: Size) -> u64 {
-    match call.arguments.get(1).map(|argument| &argument.expr) {
-        Some(Expr::Literal(Literal::Int(max_size))) if *max_size >= 0 => max_size.unsigned_abs(),
-        _ => text.max,
-    }
-}
-
-fn joined_size(operands: &Operands<'_>) -> Size {
-    let Some(list) = &operands.target else {
-        return Size::UNKNOWN;
+fn list_cost(function: &str, operands: &Operands<'_, '_>) -> Option<CallCost> {
+    let list = operands.size(0);
+    let element_type = match operands.ty(0) {
+        Type::List(list) => Some(&list.element),
+        _ => None,
     };
-    let texts = list
-        .size
-        .max
-        .saturating_mul(list.child(None, &Type::String).size.max);
-    let between = match operands.arguments.first() {
-        Some(separator) => {
-            let times = list.size.max.saturating_sub(1);
-            times.saturating_mul(separator.size.max)
+    let pairs = || Size::up_to(list.max.saturating_mul(operands.size(1).max));
+    let (cost, size) = match function {
+        "isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf" => {
+            let per_element = match element_type {
+                None => return Some((list.traversal_cost(), None)),
+                Some(ty) if is_string_or_bytes(ty) => operands.element_size().traversal_cost() + 1,
+                Some(_) => 1,
+            };
+            return Some((list.max.saturating_mul(per_element), None));
         }
-        None => 0,
+        "sets.contains" | "sets.intersects" => return Some((total([pairs().max, 1]), None)),
+        "sets.equivalent" => return Some((total([pairs().cost(2.0), 1]), None)),
+        "join" => {
+            let element = element_type.map_or(0, |_| operands.element_size().max);
+            let separator = operands.estimates.get(1).map_or(0, |text| text.size().max);
+            let size = Size::up_to(total([
+                list.max.saturating_mul(element),
+                list.max.saturating_sub(1).saturating_mul(separator),
+            ]));
+            (size.traversal_cost(), size)
+        }
+        "slice" => {
+            let length = (operands.count(2, list.max)).wrapping_sub(operands.count(1, 0));
+            new_list_cost(Size::exactly(length), 1.0)
+        }
+        "flatten" if operands.nodes.len() > 1 => {
+            new_list_cost(list, operands.count(1, u64::MAX) as f64)
+        }
+        "flatten" | "reverse" => new_list_cost(list, 1.0),
+        "lists.range" => new_list_cost(Size::exactly(operands.count(0, u64::MAX)), 1.0),
+        "distinct" => sort_cost(list, &Type::Int),
+        "sort" => sort_cost(list, element_type.unwrap_or(&Type::Dyn)),
+        _ => return None,
     };
-    Size::up_to(texts.saturating_add(between))
+    Some((cost, Some(size)))
 }
 
-fn addition_cost(operands: &Operands<'_>) -> (u64, Option<Size>) {
-    let size = operands.size(0).plus(operands.size(1));
-    if operands.may_have_argument(is_string_or_bytes) {
-        (size.traversal_cost().max(1), Some(size))
-    } else if operands.may_have_argument(|ty| matches!(ty, Type::List(_))) {
-        (1, Some(size))
-    } else {
-        (1, None)
-    }
+fn new_list_cost(size: Size, per_element: f64) -> (u64, Size) {
+    (total([size.cost(per_element), LIST_COST, 1]), size)
 }
 
-/// A comparison reads at most the smaller operand.
-fn comparison_cost(operands: &Operands<'_>) -> u64 {
-    let smaller = operands.size(0).max.min(operands.size(1).max);
-    Size::up_to(smaller).traversal_cost()
+/// Upstream assumes that each key is compared with each other one, and takes the number of pairs for the result's size too.
+pub(super) fn sort_cost(list: Size, key: &Type) -> (u64, Size) {
+    let may_be_text = is_string_or_bytes(key) || key.is_dyn();
+    let pairs = Size::up_to(list.max.saturating_mul(list.max));
+    new_list_cost(pairs, if may_be_text { 2.1 } else { 2.0 })
+}
+
+fn other_cost(call: &Call, operands: &Operands<'_, '_>) -> CallCost {
+    let (first, second) = (operands.size(0), operands.size(1));
+    // A comparison reads at most the smaller operand.
+    let comparison = Size::up_to(first.max.min(second.max)).traversal_cost();
+    let parsing = match operands.ty(1) {
+        Type::Opaque(_) => 0,
+        _ => second.traversal_cost(),
+    };
+    let cost = match (&*call.function, operands.ty(0), operands.ty(1)) {
+        ("_+_", ..) if operands.may_all_be(is_string_or_bytes) => {
+            let size = first.plus(second);
+            return (size.traversal_cost().max(operands.floor()), Some(size));
+        }
+        ("_+_", ..) if operands.may_all_be(|ty| matches!(ty, Type::List(_))) => {
+            return (1, Some(first.plus(second)));
+        }
+        ("check", ..) => CHECK_COST,
+        ("containsIP", ..) => CONTAINS_IP_COST + parsing,
+        ("containsCIDR", ..) => CONTAINS_CIDR_COST + parsing,
+        ("@in", _, Type::List(_)) => second.max,
+        ("@in", _, Type::Dyn) => second.max.max(1),
+        // Upstream knows the types of its libraries only for `==`. With `!=` their size is unknown.
+        ("_==_", Type::Opaque(a), Type::Opaque(b)) if a == b => match *a {
+            "kubernetes.URL" => operands.estimates[1]
+                .known_size
+                .map_or(1, Size::traversal_cost),
+            "kubernetes.NamedFormat" => FORMAT_COMPARISON_COST,
+            _ => 1,
+        },
+        ("_==_" | "_!=_", ..) => comparison,
+        ("_<_" | "_<=_" | "_>_" | "_>=_", ..) if operands.may_all_be(is_string_or_bytes) => {
+            comparison.max(operands.floor())
+        }
+        _ => 1,
+    };
+    (cost, None)
 }

@@ -30,6 +30,15 @@ impl SizeBounds {
         }
     }
 
+    /// The bounds of a map's keys, which upstream takes to be empty strings.
+    pub(super) fn key(&self) -> Option<&Self> {
+        static EMPTY: SizeBounds = SizeBounds {
+            max: 0,
+            children: ChildBounds::Nothing,
+        };
+        matches!(self.children, ChildBounds::Values(_)).then_some(&EMPTY)
+    }
+
     pub(super) fn field(&self, name: &str) -> Option<&Self> {
         match &self.children {
             ChildBounds::Fields(fields) => fields.get(name),

@@ -68,6 +68,27 @@ fn string_cost_scales_with_max_length() {
 }
 
 #[test]
+fn equality_of_library_types_is_cheap() {
+    let string_cost = |source: &str| cost(Type::String, &string_bounds(100), source);
+    assert_eq!(
+        string_cost("cidr(self) == cidr(self).masked()"),
+        11 + 12 + 1
+    );
+    assert_eq!(string_cost("quantity(self) == quantity('1')"), 11 + 1 + 1);
+    assert_eq!(string_cost("type(self) == string"), 2 + 1 + 10);
+    assert!(string_cost("ip(self) != ip(self)") > 1 << 60);
+}
+
+#[test]
+fn sorting_and_sets_cost_by_pairs() {
+    let bounds = list_bounds(10, SizeBounds::default());
+    let list_cost = |source: &str| cost(Type::list(Type::Int), &bounds, source);
+    assert_eq!(list_cost("self.sort()"), 1 + 2 * 100 + 11);
+    assert_eq!(list_cost("sets.contains(self, self)"), 2 + 100 + 1);
+    assert_eq!(list_cost("self.slice(1, 4).reverse()"), 1 + 14 + 14);
+}
+
+#[test]
 fn is_url_has_constant_cost() {
     let string_cost = |source: &str| cost(Type::String, &string_bounds(REQUEST_BYTES), source);
     // Traefik's CRDs call it on strings in lists, and a higher estimate would reject them.
@@ -122,7 +143,7 @@ fn sizes_of_fields_and_elements_come_from_the_schema() {
     assert_eq!(cost(ty.clone(), &extent, "has(self.list)"), 1);
     assert_eq!(
         cost(ty, &extent, "self.list.map(x, x.name).exists(n, n == 'ab')"),
-        2 + 5 * (12 + 2) + 11 + 5 * (4 + 1 + 1) + 1
+        2 + 5 * (12 + 2) + 11 + 5 * (4 + 1) + 1
     );
 }
 

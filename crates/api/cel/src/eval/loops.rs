@@ -1,8 +1,9 @@
 //! The macros that iterate (`all`, `exists`, `map`, `filter`): they evaluate their body once for each element.
 
-use super::{Evaluator, LIST_UNITS};
+use super::{Evaluator, LIST_UNITS, format_key};
 use crate::ast::{Bind, Comprehension, Macro};
 use crate::error::EvalError;
+use crate::functions::sorted_by_keys;
 use crate::value::{EvalResult, Value};
 
 impl<'p, 'a> Evaluator<'p, 'a> {
@@ -78,6 +79,9 @@ impl<'p, 'a> Evaluator<'p, 'a> {
             }
             _ => return Err(EvalError::no_such_overload()),
         }
+        if comprehension.kind == Macro::SortBy {
+            return sorted_by_keys(result.map, self.budget);
+        }
         result.finish(comprehension.kind)
     }
 
@@ -139,11 +143,18 @@ impl<'p, 'a> Evaluator<'p, 'a> {
                     result.list.push(first);
                 }
             }
+            Macro::SortBy => result.map.push((body?, first)),
             Macro::TransformMap => result.map.push((first, body?)),
             Macro::TransformMapEntry => match body? {
                 Value::Map(map) => {
                     for (key, value) in map.entries() {
-                        self.insert(&mut result.map, key, value)?;
+                        if self.position(&result.map, &key)?.is_some() {
+                            let key = format_key(&key);
+                            return Err(EvalError::failed(format!(
+                                "insert failed: key {key} already exists"
+                            )));
+                        }
+                        result.map.push((key, value));
                     }
                 }
                 _ => return Err(EvalError::no_such_overload()),
@@ -161,6 +172,7 @@ struct Accumulator<'a> {
     failed: Option<EvalError>,
     n_true: usize,
     list: Vec<Value<'a>>,
+    /// The entries of a map, or the elements to sort with their keys.
     map: Vec<(Value<'a>, Value<'a>)>,
 }
 
@@ -174,7 +186,7 @@ impl<'a> Accumulator<'a> {
             },
             Macro::ExistsOne => Value::Bool(self.n_true == 1),
             Macro::TransformMap | Macro::TransformMapEntry => Value::map(self.map),
-            Macro::Filter | Macro::Map | Macro::OptMap | Macro::OptFlatMap => {
+            Macro::Filter | Macro::Map | Macro::SortBy | Macro::OptMap | Macro::OptFlatMap => {
                 Value::list(self.list)
             }
         })

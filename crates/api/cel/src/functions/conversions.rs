@@ -23,7 +23,7 @@ pub(super) fn table() -> Vec<Overload> {
         global("bytes", "bytes", "bytes", |args, _| Ok(args[0].clone())),
     ];
     let numbers = ["int", "uint", "double", "string"];
-    for from in numbers.iter().chain(&["timestamp"]) {
+    for from in numbers.iter().chain(&["timestamp", "duration"]) {
         table.push(global("int", from, "int", to_int));
     }
     for from in numbers {
@@ -50,14 +50,15 @@ pub(super) fn table() -> Vec<Overload> {
     for from in ["string", "int", "timestamp"] {
         table.push(global("timestamp", from, "timestamp", to_timestamp));
     }
-    for from in ["string", "int", "duration"] {
+    for from in ["string", "duration"] {
         table.push(global("duration", from, "duration", to_duration));
     }
+    table.push(global("duration", "int", "duration", to_duration).legacy());
     table
 }
 
 fn range_error<'a>() -> EvalResult<'a> {
-    Err(EvalError::failed("range error"))
+    Err(EvalError::failed("integer overflow"))
 }
 
 fn to_int<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
@@ -76,6 +77,9 @@ fn to_int<'a>(args: &[Value<'a>], _: &mut CallContext<'_>) -> EvalResult<'a> {
             .map(Value::Int)
             .map_err(|_| conversion_error(text, "int")),
         [Value::Timestamp(time)] => Ok(Value::Int(time.timestamp())),
+        [Value::Duration(duration)] => duration
+            .num_nanoseconds()
+            .map_or_else(range_error, |nanos| Ok(Value::Int(nanos))),
         _ => no_such_overload(),
     }
 }
@@ -137,17 +141,16 @@ pub(super) fn format_double(value: f64) -> String {
     if value.is_infinite() {
         return if value > 0.0 { "+Inf" } else { "-Inf" }.to_owned();
     }
-    let exponent = value.abs().log10().floor();
-    if value != 0.0 && !(-5.0..21.0).contains(&exponent) {
-        let text = format!("{value:e}");
-        let (digits, exponent) = text.split_once('e').unwrap_or((&text, "0"));
-        let (sign, magnitude) = match exponent.strip_prefix('-') {
-            Some(magnitude) => ('-', magnitude),
-            None => ('+', exponent),
-        };
-        return format!("{digits}e{sign}{magnitude:0>2}");
+    match scientific(format!("{value:e}")) {
+        (_, -4..6) => value.to_string(),
+        (digits, exponent) => format!("{digits}e{exponent:+03}"),
     }
-    value.to_string()
+}
+
+/// Splits a number that Rust has formatted with `e` into its digits and its exponent.
+pub(super) fn scientific(mut text: String) -> (String, i32) {
+    let exponent = text.split_off(text.find('e').unwrap_or(text.len()));
+    (text, exponent.trim_start_matches('e').parse().unwrap_or(0))
 }
 
 fn to_string<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {

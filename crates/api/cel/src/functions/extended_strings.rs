@@ -1,7 +1,8 @@
-//! cel-go's string library, version 2. Positions count characters, not bytes.
+//! cel-go's string library, version 2, and the escaping of keys for JSON patches. Positions count characters, not bytes.
 
 use super::overload::{CallContext, Overload, charge_read, global, member, no_such_overload};
 use crate::error::EvalError;
+use crate::mutation::ESCAPE_KEY;
 use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
@@ -36,6 +37,11 @@ pub(super) fn table() -> Vec<Overload> {
         ),
         global("strings.quote", "string", "string", |args, context| {
             map_string(args, context, quoted)
+        }),
+        global(ESCAPE_KEY, "string", "string", |args, context| {
+            map_string(args, context, |key| {
+                key.replace('~', "~0").replace('/', "~1")
+            })
         }),
     ]
 }
@@ -112,6 +118,15 @@ fn search<'v, 'a>(
     Ok((text.chars().collect(), part.chars().collect(), from))
 }
 
+/// The result of a search that starts outside of the string.
+fn not_found_from<'a>(from: i64, text: &[char], part: &[char]) -> EvalResult<'a> {
+    match part {
+        _ if from < 0 => out_of_range(from),
+        [] => Ok(Value::Int(text.len() as i64)),
+        _ => Ok(Value::Int(-1)),
+    }
+}
+
 fn index_of<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
     let (text, part, from) = search(args, context)?;
     let from = from.unwrap_or(0);
@@ -119,7 +134,7 @@ fn index_of<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult
         .ok()
         .filter(|start| *start <= text.len())
     else {
-        return out_of_range(from);
+        return not_found_from(from, &text, &part);
     };
     if part.is_empty() {
         return Ok(Value::Int(from));
@@ -137,7 +152,7 @@ fn last_index_of<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalR
         .ok()
         .filter(|start| *start <= text.len())
     else {
-        return out_of_range(from);
+        return not_found_from(from, &text, &part);
     };
     if part.is_empty() {
         return Ok(Value::Int(from));

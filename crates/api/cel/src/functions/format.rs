@@ -1,11 +1,14 @@
-//! `'%s is %d'.format([a, b])`.
+//! `'%s is %d'.format([a, b])`, as version 2 of cel-go's string library formats it.
 
 use std::fmt::Write as _;
 
-use super::conversions::format_double;
+use kontiki_apimachinery::field_error::go_quote;
+
+use super::conversions::{format_double, scientific};
 use super::overload::{CallContext, charge_read, no_such_overload};
 use crate::error::EvalError;
 use crate::time::{format_duration, format_timestamp};
+use crate::types::Type;
 use crate::value::{EvalResult, Value};
 
 /// Maximum number of digits after the decimal point.
@@ -80,17 +83,12 @@ fn write_clause(
         ('d', Value::Double(value)) if !value.is_finite() => {
             write!(text, "{}", format_double(*value))
         }
-        ('f', Value::Double(value)) => write!(text, "{value:.digits$}"),
+        ('f', Value::Double(value)) => write!(text, "{}", grouped(&format!("{value:.digits$}"))),
         ('f', Value::Int(value)) => write!(text, "{:.digits$}", *value as f64),
         ('f', Value::Uint(value)) => write!(text, "{:.digits$}", *value as f64),
         ('e', Value::Double(value)) => {
-            let write_value = format!("{value:.digits$e}");
-            let (mantissa, exponent) = write_value.split_once('e').unwrap_or((&write_value, "0"));
-            let (sign, magnitude) = match exponent.strip_prefix('-') {
-                Some(magnitude) => ('-', magnitude),
-                None => ('+', exponent),
-            };
-            write!(text, "{mantissa}e{sign}{magnitude:0>2}")
+            let (mantissa, exponent) = scientific(format!("{value:.digits$e}"));
+            write!(text, "{mantissa}×10{}", superscript(exponent))
         }
         ('b', Value::Int(value)) if *value < 0 => write!(text, "-{:b}", value.unsigned_abs()),
         ('b', Value::Int(value)) => write!(text, "{value:b}"),
@@ -115,18 +113,83 @@ fn write_clause(
         }
         ('x' | 'X', Value::Bytes(value)) => write!(text, "{}", with_case(verb, hex::encode(value))),
         ('d' | 'f' | 'e' | 'b' | 'o' | 'x' | 'X', value) => {
-            return Err(EvalError::failed(format!(
-                "error during formatting: clause '%{verb}' can't be used on {}",
-                value.type_name()
-            )));
+            return Err(wrong_type(verb, value.type_name()));
         }
-        _ => {
-            return Err(EvalError::failed(format!(
-                "could not parse formatting clause: unrecognized formatting clause \"{verb}\""
-            )));
-        }
+        _ => return Err(unrecognized(verb)),
     };
     result.map_err(|_| EvalError::failed("error during formatting"))
+}
+
+/// Puts commas between the thousands of a number.
+fn grouped(number: &str) -> String {
+    let n_signs = usize::from(number.starts_with('-'));
+    let mut end = number.find('.').unwrap_or(number.len());
+    let mut grouped = number.to_owned();
+    while end > n_signs + 3 {
+        end -= 3;
+        grouped.insert(end, ',');
+    }
+    grouped
+}
+
+fn superscript(exponent: i32) -> String {
+    let sign = if exponent < 0 { "⁻" } else { "" };
+    let digits = format!("{:02}", exponent.unsigned_abs());
+    let raised = digits
+        .bytes()
+        .filter_map(|digit| "⁰¹²³⁴⁵⁶⁷⁸⁹".chars().nth(usize::from(digit - b'0')));
+    sign.chars().chain(raised).collect()
+}
+
+/// Checks a literal template against the types of a literal list of arguments.
+pub(crate) fn check_template(template: &str, arguments: &[&Type]) -> Result<(), EvalError> {
+    let (mut rest, mut n_clauses) = (template, 0);
+    while let Some((_, after)) = rest.split_once('%') {
+        if let Some(after) = after.strip_prefix('%') {
+            rest = after;
+            continue;
+        }
+        let verb;
+        (_, verb, rest) = clause(after)?;
+        let Some(ty) = arguments.get(n_clauses) else {
+            return Err(EvalError::failed(format!("index {n_clauses} out of range")));
+        };
+        n_clauses += 1;
+        let is_integer = matches!(ty, Type::Int | Type::Uint);
+        let fits = match verb {
+            's' => !matches!(
+                ty,
+                Type::Object(_) | Type::Struct(_) | Type::Opaque(_) | Type::Optional(_)
+            ),
+            'd' | 'o' => is_integer,
+            'b' => is_integer || **ty == Type::Bool,
+            'x' | 'X' => is_integer || matches!(ty, Type::String | Type::Bytes),
+            'f' | 'e' => matches!(ty, Type::Double | Type::String),
+            _ => return Err(unrecognized(verb)),
+        };
+        if !fits && !ty.is_dyn() {
+            return Err(wrong_type(verb, &ty.to_string()));
+        }
+    }
+    if n_clauses < arguments.len() {
+        return Err(EvalError::failed(format!(
+            "too many arguments supplied to string.format (expected {n_clauses}, got {})",
+            arguments.len()
+        )));
+    }
+    Ok(())
+}
+
+fn wrong_type(verb: char, ty: &str) -> EvalError {
+    EvalError::failed(format!(
+        "error during formatting: clause '%{verb}' can't be used on {ty}"
+    ))
+}
+
+fn unrecognized(verb: char) -> EvalError {
+    EvalError::failed(format!(
+        "could not parse formatting clause: unrecognized formatting clause \"{verb}\""
+    ))
 }
 
 fn with_case(verb: char, digits: String) -> String {
@@ -137,7 +200,7 @@ fn with_case(verb: char, digits: String) -> String {
     }
 }
 
-/// Formats a value for `%s`. Map entries are sorted by key.
+/// Formats a value for `%s`. Values in lists and maps are written like literals, and entries are sorted by key.
 fn write_value(
     text: &mut String,
     value: &Value<'_>,
@@ -150,7 +213,21 @@ fn write_value(
             "error during formatting: the value is nested too deeply",
         ));
     }
+    let is_nested = depth > 0;
     match value {
+        Value::Double(value) if is_nested && value.is_finite() => {
+            text.push_str(&format!("{value:.6}"))
+        }
+        Value::String(value) if is_nested => text.push_str(&go_quote(value)),
+        Value::Bytes(bytes) if is_nested => {
+            text.push_str(&format!("b{}", go_quote(&String::from_utf8_lossy(bytes))));
+        }
+        Value::Timestamp(time) if is_nested => {
+            text.push_str(&format!("timestamp(\"{}\")", format_timestamp(time)))
+        }
+        Value::Duration(span) if is_nested => {
+            text.push_str(&format!("duration(\"{}\")", format_duration(*span)))
+        }
         Value::Null => text.push_str("null"),
         Value::Bool(value) => text.push_str(if *value { "true" } else { "false" }),
         Value::Int(value) => text.push_str(&value.to_string()),
@@ -180,10 +257,7 @@ fn write_value(
                 parts.push((k, v));
             }
             parts.sort();
-            let parts: Vec<String> = parts
-                .into_iter()
-                .map(|(k, v)| format!("{k}: {v}"))
-                .collect();
+            let parts: Vec<String> = parts.into_iter().map(|(k, v)| format!("{k}:{v}")).collect();
             text.push('{');
             text.push_str(&parts.join(", "));
             text.push('}');

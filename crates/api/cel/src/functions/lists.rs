@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use super::ORDERED_TYPES;
 use super::operators::add;
 use super::overload::{CallContext, Overload, member, no_such_overload};
 use crate::error::EvalError;
@@ -16,16 +17,7 @@ pub(super) fn table() -> Vec<Overload> {
             index_of(args, context, true)
         }),
     ];
-    for ty in [
-        "int",
-        "uint",
-        "double",
-        "bool",
-        "duration",
-        "timestamp",
-        "string",
-        "bytes",
-    ] {
+    for (ty, _) in &ORDERED_TYPES {
         let list = format!("list({ty})");
         table.push(member("isSorted", &list, "bool", is_sorted));
         table.push(member("min", &list, ty, |args, context| {

@@ -1,15 +1,15 @@
 //! Optional values.
 
-use super::overload::{Overload, global, member, no_such_overload};
+use super::overload::{CallContext, Overload, global, member, no_such_overload};
 use crate::error::EvalError;
-use crate::value::Value;
+use crate::value::{EvalResult, Value};
 
 pub(super) fn table() -> Vec<Overload> {
     vec![
         global("optional.of", "A", "optional(A)", |args, _| {
             Ok(Value::some(args[0].clone()))
         }),
-        global("optional.none", "", "optional(dyn)", |_, _| {
+        global("optional.none", "", "optional(A)", |_, _| {
             Ok(Value::Optional(None))
         }),
         global("optional.ofNonZeroValue", "A", "optional(A)", |args, _| {
@@ -40,7 +40,33 @@ pub(super) fn table() -> Vec<Overload> {
             [_, other] => Ok(other.clone()),
             _ => no_such_overload(),
         }),
+        member("first", "list(A)", "optional(A)", |args, _| match args {
+            [Value::List(list)] => Ok(Value::optional(list.get(0))),
+            _ => no_such_overload(),
+        }),
+        member("last", "list(A)", "optional(A)", |args, _| match args {
+            [Value::List(list)] => Ok(Value::optional(list.get(list.len().saturating_sub(1)))),
+            _ => no_such_overload(),
+        }),
+        global("optional.unwrap", "list(optional(A))", "list(A)", unwrap),
+        member("unwrapOpt", "list(optional(A))", "list(A)", unwrap),
     ]
+}
+
+/// The values of those optionals that have one.
+fn unwrap<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {
+    let [Value::List(list)] = args else {
+        return no_such_overload();
+    };
+    context.budget.charge(list.len() as u64)?;
+    let mut values = Vec::new();
+    for element in list.iter() {
+        let Value::Optional(value) = element else {
+            return no_such_overload();
+        };
+        values.extend(value.as_deref().cloned());
+    }
+    Ok(Value::list(values))
 }
 
 fn is_zero(value: &Value<'_>) -> bool {

@@ -21,7 +21,18 @@ pub(crate) struct Overload {
     pub(crate) is_member: bool,
     pub(crate) parameters: Vec<Type>,
     pub(crate) result: Type,
+    /// Whether only stored expressions may use it, because upstream lacks it.
+    pub(crate) is_legacy: bool,
     pub(super) run: Implementation,
+}
+
+impl Overload {
+    pub(super) fn legacy(self) -> Self {
+        Self {
+            is_legacy: true,
+            ..self
+        }
+    }
 }
 
 /// `name(parameters) -> result`
@@ -36,6 +47,7 @@ pub(super) fn global(
         is_member: false,
         parameters: parse_types(parameters),
         result: parse_type(result),
+        is_legacy: false,
         run,
     }
 }

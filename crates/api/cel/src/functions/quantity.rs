@@ -21,10 +21,8 @@ pub(super) fn table() -> Vec<Overload> {
             [Value::String(text)] => Ok(Value::Bool(text.parse::<Quantity>().is_ok())),
             _ => no_such_overload(),
         }),
-        member("sign", "quantity", "int", |args, _| match args {
-            [Value::Quantity(value)] => Ok(Value::Int(i64::from(value.sign()))),
-            _ => no_such_overload(),
-        }),
+        global("sign", "quantity", "int", |args, _| sign(args)),
+        member("sign", "quantity", "int", |args, _| sign(args)).legacy(),
         member("isInteger", "quantity", "bool", |args, _| match args {
             [Value::Quantity(value)] => Ok(Value::Bool(integer(*value).is_some())),
             _ => no_such_overload(),
@@ -65,6 +63,13 @@ pub(super) fn table() -> Vec<Overload> {
         }));
     }
     table
+}
+
+fn sign<'a>(args: &[Value<'a>]) -> EvalResult<'a> {
+    match args {
+        [Value::Quantity(value)] => Ok(Value::Int(i64::from(value.sign()))),
+        _ => no_such_overload(),
+    }
 }
 
 fn integer(value: Quantity) -> Option<i64> {

@@ -1,11 +1,13 @@
 //! Regular expressions with RE2's syntax. Matching takes linear time, and the size of compiled expressions is limited.
 
 use ::regex::Regex;
+use kontiki_apimachinery::pattern::compile;
 
 use super::overload::{CallContext, Overload, member, no_such_overload};
 use crate::error::EvalError;
 use crate::value::{EvalResult, Value};
 
+/// Largest pattern that is compiled during an evaluation.
 const MAX_PROGRAM_BYTES: usize = 1024 * 1024;
 
 /// A pattern that is compiled during an evaluation costs one unit for this many bytes of its program, if it has more than
@@ -19,16 +21,6 @@ pub(super) fn table() -> Vec<Overload> {
         member("findAll", "string, string", "list(string)", find_all),
         member("findAll", "string, string, int", "list(string)", find_all),
     ]
-}
-
-pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
-    compile_measured(pattern).0
-}
-
-fn compile_measured(pattern: &str) -> (Result<Regex, String>, usize) {
-    let (compiled, n_bytes) = kontiki_apimachinery::pattern::compile(pattern, MAX_PROGRAM_BYTES);
-    let compiled = compiled.map_err(|error| format!("error parsing regexp: {error}: `{pattern}`"));
-    (compiled, n_bytes)
 }
 
 /// Runs `work` with the compiled pattern, and charges upstream's cost: the length of the text times that of the pattern.
@@ -48,10 +40,11 @@ pub(super) fn with_regex<T>(
     }
     // Compiling a pattern is much more expensive than reading it.
     context.budget.charge(pattern.len() as u64 * 10)?;
-    let (compiled, n_bytes) = compile_measured(pattern);
+    let (compiled, n_bytes) = compile(pattern, MAX_PROGRAM_BYTES);
     let units = n_bytes.saturating_sub(FREE_PROGRAM_BYTES) / PROGRAM_BYTES_PER_UNIT;
     context.budget.charge(units as u64)?;
-    Ok(work(&compiled.map_err(EvalError::Failed)?))
+    let compiled = compiled.map_err(|error| EvalError::failed(error.to_string()))?;
+    Ok(work(&compiled))
 }
 
 fn find<'a>(args: &[Value<'a>], context: &mut CallContext<'_>) -> EvalResult<'a> {

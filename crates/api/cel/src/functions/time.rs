@@ -39,7 +39,7 @@ pub(super) fn table() -> Vec<Overload> {
             duration_part(args, TimeDelta::num_seconds)
         }),
         member("getMilliseconds", "duration", "int", |args, _| {
-            duration_part(args, |duration| duration.num_milliseconds() % 1000)
+            duration_part(args, TimeDelta::num_milliseconds)
         }),
     ];
     // Function pointers have no captured variables, so there is an entry for each part.

@@ -3,10 +3,12 @@
 
 use std::cmp::Ordering;
 
+use kontiki_apimachinery::json::Fields;
+
 use super::{List, Map, Value};
 use crate::Budget;
 use crate::error::EvalError;
-use crate::types::ListSemantics;
+use crate::types::{ListSemantics, ObjectType, Type, escape_property};
 
 type Equal = Result<bool, EvalError>;
 
@@ -95,7 +97,8 @@ fn lists_equal(a: &List<'_>, b: &List<'_>, budget: &mut Budget) -> Equal {
     if a.len() != b.len() {
         return Ok(false);
     }
-    let semantics = a.schema().or(b.schema()).map(|ty| &ty.semantics);
+    // As upstream, only the left list decides whether order matters.
+    let semantics = a.schema().map(|ty| &ty.semantics);
     match semantics {
         None | Some(ListSemantics::Atomic) => {
             for (a, b) in a.iter().zip(b.iter()) {
@@ -127,6 +130,11 @@ impl List<'_> {
 }
 
 fn maps_equal(a: &Map<'_>, b: &Map<'_>, budget: &mut Budget) -> Equal {
+    match (a, b) {
+        (Map::Object(a, ty), Map::Object(b, _)) => return objects_equal(a, b, ty, budget),
+        (Map::Struct(a, _), Map::Struct(b, _)) if a != b => return Ok(false),
+        _ => {}
+    }
     if a.len() != b.len() {
         return Ok(false);
     }
@@ -135,6 +143,26 @@ fn maps_equal(a: &Map<'_>, b: &Map<'_>, budget: &mut Budget) -> Equal {
         match b.get(&key, budget)? {
             Some(other) if value.equals(&other, budget)? => {}
             _ => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+/// Also compares the fields that an expression cannot select, such as preserved unknown ones. Otherwise `self == oldSelf` would
+/// let them change.
+fn objects_equal(a: &Fields, b: &Fields, ty: &ObjectType, budget: &mut Budget) -> Equal {
+    if a.len() != b.len() {
+        return Ok(false);
+    }
+    for (name, a) in a {
+        budget.charge_tenths(1 + name.len() as u64 / 8)?;
+        let Some(b) = b.get(name) else {
+            return Ok(false);
+        };
+        let field = escape_property(name).and_then(|name| ty.fields.get(&name));
+        let ty = field.map_or(&Type::Dyn, |field| &field.value);
+        if !Value::from_typed_json(a, ty).equals(&Value::from_typed_json(b, ty), budget)? {
+            return Ok(false);
         }
     }
     Ok(true)

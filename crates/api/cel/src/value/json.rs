@@ -1,10 +1,9 @@
 //! Conversion from and to JSON.
 
-use chrono::{DateTime, Utc};
 use serde_json::{Number, Value as Json};
 
 use super::{List, Map, Value};
-use crate::time::parse_duration;
+use crate::time::{parse_schema_duration, parse_schema_timestamp};
 use crate::types::{Field, Type};
 
 static DYN: Type = Type::Dyn;
@@ -30,12 +29,12 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The value of a field, if it is present.
+    /// The value of a field, if it is present. As upstream, a field that is null counts as absent.
     pub(super) fn field(
         object: &'a serde_json::Map<String, Json>,
         field: &'a Field,
     ) -> Option<Self> {
-        let value = object.get(&field.json)?;
+        let value = object.get(&field.json).filter(|value| !value.is_null())?;
         Some(Self::from_typed_json(value, &field.value))
     }
 
@@ -78,16 +77,14 @@ fn from_number<'a>(number: &Number, ty: &Type) -> Value<'a> {
 fn from_string<'a>(text: &'a str, ty: &Type) -> Value<'a> {
     match ty {
         Type::Timestamp => {
-            let parsed = DateTime::parse_from_rfc3339(text);
-            parsed.map_or_else(
-                |_| Value::string(text),
-                |time| Value::Timestamp(time.with_timezone(&Utc)),
-            )
+            parse_schema_timestamp(text).map_or_else(|| Value::string(text), Value::Timestamp)
         }
-        Type::Duration => parse_duration(text).map_or_else(|| Value::string(text), Value::Duration),
+        Type::Duration => {
+            parse_schema_duration(text).map_or_else(|| Value::string(text), Value::Duration)
+        }
         Type::Bytes => {
             use base64::Engine as _;
-            let decoded = base64::engine::general_purpose::STANDARD.decode(text);
+            let decoded = crate::formats::BASE64.decode(text);
             decoded.map_or_else(|_| Value::string(text), |bytes| Value::Bytes(bytes.into()))
         }
         _ => Value::string(text),

@@ -39,7 +39,7 @@ impl Value<'_> {
         levels
             + match value {
                 Value::List(List::Owned(nested)) => nested.depth,
-                Value::Map(Map::Owned(nested)) => nested.depth,
+                Value::Map(Map::Owned(nested) | Map::Struct(_, nested)) => nested.depth,
                 _ => 0,
             }
     }
