@@ -11,6 +11,7 @@
 //! Deliberately absent: clocks (the caller passes the time), requests, the store.
 
 mod apply;
+mod configuration;
 mod conflict;
 mod duplicates;
 mod entries;
@@ -24,6 +25,7 @@ mod versions;
 mod walk;
 mod writer;
 
+pub use configuration::{ConfigurationError, merge_configuration};
 pub use duplicates::duplicate_keys;
 pub use managed::equal_ignoring_timestamps;
 pub use shape::Shape;
