@@ -24,7 +24,8 @@ mod columns;
 mod default;
 mod definition;
 mod embedded;
-mod formats;
+pub mod field_path;
+pub mod formats;
 pub mod json_path;
 mod lists;
 mod merge_schema;
@@ -144,7 +145,10 @@ impl CustomKind {
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         let mut errors = validate_value(&self.structural, new, old, &mut { MAX_STEPS });
         if let Some(scale) = &self.scale {
-            errors.extend(scale.validate(new));
+            // An object that is stored with such an error can still be changed elsewhere.
+            let stored = old.map(|old| scale.validate(old)).unwrap_or_default();
+            let found = scale.validate(new).into_iter();
+            errors.extend(found.filter(|error| !stored.contains(error)));
         }
         errors.extend(embedded::validate(&self.structural, new));
         let had_no_duplicates = |old: &Value| lists::validate(&self.structural, old).is_empty();

@@ -4,6 +4,7 @@
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::json::list;
 use kontiki_apimachinery::meta::{AGE_DESCRIPTION, Meta, StatusMetadata, object_mut};
 use kontiki_scheme::custom::naming;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
@@ -12,10 +13,13 @@ use serde_json::{Value, json};
 mod bounds;
 mod conversion;
 mod costs;
+mod defaults;
+mod lists;
 mod names;
 mod schema;
 mod validate;
 mod versions;
+mod warnings;
 
 use kontiki_scheme::custom::structural_validation::{text, versions_of};
 
@@ -29,7 +33,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     status_metadata: StatusMetadata::Unchanged,
     columns: &[
         Column::NAME,
+        Column::text("Scope", "Whether the objects are in namespaces"),
+        Column::text("Versions", "The versions that are served"),
         Column::typed("Created At", "date", AGE_DESCRIPTION),
+        Column::wide_text("Group", "The API group of the objects"),
+        Column::wide_text("Kind", "The kind of the objects"),
+        Column::wide_text("ShortNames", "The short names of the resource"),
+        Column::boolean("Established", "Whether the resource is served").wide(),
     ],
     has_generation: true,
     hooks: Hooks {
@@ -40,6 +50,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         prepare_delete: naming::prepare_delete,
         validate: validate::validate,
         validate_status: validate::validate_status,
+        warnings: warnings::warnings,
         row,
         ..Hooks::NONE
     },
@@ -50,7 +61,7 @@ fn storage_version(definition: &Value) -> Option<&str> {
     let stored = versions_of(definition)
         .iter()
         .find(|version| version["storage"] == true);
-    stored?["name"].as_str()
+    Some(text(stored?, "name"))
 }
 
 fn default(object: &mut Value) {
@@ -72,6 +83,10 @@ fn default(object: &mut Value) {
     if let Some(Value::Object(service)) = conversion.pointer_mut("/webhook/clientConfig/service") {
         service.entry("port").or_insert_with(|| 443.into());
     }
+    let webhook = &conversion["webhook"];
+    if webhook["clientConfig"].is_null() && list(webhook, "/conversionReviewVersions").is_empty() {
+        object_mut(conversion).remove("webhook");
+    }
     if object["status"].is_object() {
         default_status(object);
     }
@@ -83,12 +98,10 @@ fn default_status(object: &mut Value) {
     status
         .entry("acceptedNames")
         .or_insert_with(|| json!({"kind": "", "plural": ""}));
-    status.entry("conditions").or_insert_with(|| json!([]));
-    let stored = status.entry("storedVersions").or_insert_with(|| json!([]));
-    if let (Value::Array(versions), Some(storage)) = (stored, storage)
-        && versions.is_empty()
-    {
-        versions.push(storage.into());
+    status.entry("conditions").or_insert(Value::Null);
+    let stored = status.entry("storedVersions").or_insert(Value::Null);
+    if let Some(storage) = storage.filter(|_| stored.as_array().is_none_or(Vec::is_empty)) {
+        *stored = json!([storage]);
     }
 }
 
@@ -119,7 +132,35 @@ fn prepare_status(new: &mut Value, _: &Value) {
 
 fn row(object: &Value, _: u64) -> Vec<Value> {
     let created = Meta::new(object).creation_timestamp();
-    vec![created.into()]
+    let spec = &object["spec"];
+    let mut versions: Vec<String> = (versions_of(object).iter())
+        .filter(|version| version["served"] == true)
+        .map(|version| {
+            let mark = if version["storage"] == true {
+                "(storage)"
+            } else {
+                ""
+            };
+            format!("{}{mark}", text(version, "name"))
+        })
+        .collect();
+    versions.sort();
+    let short_names = list(spec, "/names/shortNames").iter();
+    let short_names: Vec<&str> = short_names.filter_map(Value::as_str).collect();
+    vec![
+        text(spec, "scope").into(),
+        versions.join(",").into(),
+        created.into(),
+        text(spec, "group").into(),
+        text(&spec["names"], "kind").into(),
+        short_names.join(",").into(),
+        is_established(object).into(),
+    ]
+}
+
+fn is_established(definition: &Value) -> bool {
+    let mut conditions = list(definition, "/status/conditions").iter();
+    conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
 }
 
 /// Joins the messages about an invalid name into one error, as upstream does.

@@ -41,9 +41,14 @@ pub(crate) fn measure(
                 }
             }
             for (name, value) in fields {
-                if let Some(child) = schema.field(name) {
-                    measure(child, value, budget)?;
+                let Some(child) = schema.field(name) else {
+                    continue;
+                };
+                let default = entry_default(schema, value);
+                if let Some(default) = default {
+                    budget.charge(Size::measure(default))?;
                 }
+                measure(child, default.unwrap_or(value), budget)?;
             }
         }
         Value::Array(items) => {
@@ -66,7 +71,12 @@ pub(crate) fn measure(
 fn fill(schema: &Structural, value: &mut Value) {
     match value {
         Value::Object(fields) => {
-            fields.retain(|name, value| !value.is_null() || allows_null(schema.field(name)));
+            fields.retain(|name, value| {
+                if let Some(default) = entry_default(schema, value) {
+                    *value = default.clone();
+                }
+                !value.is_null() || allows_null(schema.field(name))
+            });
             for (name, _, default) in defaulted(schema) {
                 if !fields.contains_key(name) {
                     fields.insert(name.to_owned(), default.clone());
@@ -103,6 +113,11 @@ fn defaulted(schema: &Structural) -> impl Iterator<Item = (&str, &Structural, &V
 fn item_default<'a>(schema: &'a Structural, item: &Value) -> Option<&'a Value> {
     let is_replaced = item.is_null() && !schema.nullable;
     schema.default.as_ref().filter(|_| is_replaced)
+}
+
+/// The same for a value of a map.
+fn entry_default<'a>(map: &'a Structural, value: &Value) -> Option<&'a Value> {
+    item_default(map.additional_schema()?, value)
 }
 
 /// Whether a field may be null. A null in a field without a schema is kept.

@@ -47,6 +47,13 @@ pub(crate) fn check(schema: &Structural, object: &mut Value) -> Result<Vec<Strin
     }
     let mut unknown = Vec::new();
     walk(schema, object, &Path::EMPTY, &mut |value, path| {
+        for field in ["apiVersion", "kind"] {
+            if let Some(other) = value.get(field).filter(|value| !value.is_string()) {
+                let error =
+                    FieldError::invalid(format!("{path}.{field}"), other, "must be a string");
+                return Err(Error(error.to_string()));
+            }
+        }
         let found = check_metadata("ObjectMeta", value)?;
         let room = MAX_REPORTED - unknown.len();
         unknown.extend(
@@ -107,20 +114,21 @@ pub fn validate(schema: &Structural, object: &Value) -> Vec<FieldError> {
 }
 
 fn resource_errors(resource: &Value, path: &str) -> Vec<FieldError> {
-    let text = |name: &str| resource[name].as_str().unwrap_or_default();
     let mut errors = Vec::new();
     let (api_version, kind) = (format!("{path}.apiVersion"), format!("{path}.kind"));
-    match text("apiVersion") {
-        "" => errors.push(FieldError::required(api_version, "must not be empty")),
-        version if version.matches('/').count() > 1 => {
+    match resource["apiVersion"].as_str() {
+        None => errors.push(FieldError::required(api_version, "")),
+        Some("") => errors.push(FieldError::invalid(api_version, "", "must not be empty")),
+        Some(version) if version.matches('/').count() > 1 => {
             let detail = format!("unexpected GroupVersion string: {version}");
             errors.push(FieldError::invalid(api_version, version, detail));
         }
         _ => {}
     }
-    match text("kind") {
-        "" => errors.push(FieldError::required(kind, "must not be empty")),
-        name => {
+    match resource["kind"].as_str() {
+        None => errors.push(FieldError::required(kind, "")),
+        Some("") => errors.push(FieldError::invalid(kind, "", "must not be empty")),
+        Some(name) => {
             let messages = names::dns1035_label(&name.to_lowercase());
             if !messages.is_empty() {
                 let detail = format!(

@@ -1,11 +1,8 @@
 //! String formats that upstream checks (`kube-openapi/pkg/validation/strfmt`). Unknown formats are accepted.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::Ipv6Addr;
 use std::sync::LazyLock;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::civil::Date;
 use kontiki_apimachinery::ip::Cidr;
 use kontiki_apimachinery::names;
@@ -26,9 +23,11 @@ pattern!(
     HOSTNAME,
     r"^([a-zA-Z0-9\p{S}\p{L}]((-?[a-zA-Z0-9\p{S}\p{L}]{0,62})?)|([a-zA-Z0-9\p{S}\p{L}](([a-zA-Z0-9-\p{S}\p{L}]{0,61}[a-zA-Z0-9\p{S}\p{L}])?)(\.)){1,}([a-zA-Z\p{L}]){2,63})$"
 );
-pattern!(EMAIL, r"^[^@\s]+@[^@\s]+$");
-pattern!(URI, r"^([a-zA-Z][a-zA-Z0-9+.-]*:\S+|/\S*)$");
-pattern!(SSN, r"^\d{3}[- ]?\d{2}[- ]?\d{4}$");
+pattern!(
+    EMAIL,
+    r#"^("[^"]+"|[^\s"(),.:;<>@\[\]]+(\.[^\s"(),.:;<>@\[\]]+)*)@([^\s"(),.:;<>@\[\]]+(\.[^\s"(),.:;<>@\[\]]+)*|\[[0-9.]+\])$"#
+);
+pattern!(SSN, r"^[0-9]{3}[- ][0-9]{2}[- ][0-9]{4}$");
 pattern!(HEX_COLOR, r"^#?([[:xdigit:]]{3}|[[:xdigit:]]{6})$");
 pattern!(
     RGB_COLOR,
@@ -43,48 +42,84 @@ pattern!(
     r"(?i)^([0-9a-f]{2}([:-][0-9a-f]{2}){5}|[0-9a-f]{2}([:-][0-9a-f]{2}){7}|[0-9a-f]{4}(\.[0-9a-f]{4}){2,3})$"
 );
 pattern!(
-    DURATION,
-    r"^([+-]?(\d+(\.\d*)?|\.\d+)(ns|us|µs|ms|s|m|h))+$|^0$"
+    TIME_OF_DAY,
+    r"^([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9](.[0-9]+)?([zZ]|[+-][0-9]{2}:[0-9]{2})$"
 );
-pattern!(
-    VERBOSE_DURATION,
-    r"(?i)^((\d+)\s*(nanos?|nanoseconds?|ns|micros?|microseconds?|us|µs|millis?|milliseconds?|ms|secs?|seconds?|s|mins?|minutes?|m|hrs?|hours?|h|days?|d|wks?|weeks?|w)\s*)+$"
-);
+
+/// Whether upstream knows `format` for values of the type `kind`.
+pub fn is_recognized(kind: &str, format: &str) -> bool {
+    match kind {
+        "" | "string" => check(format, "").is_some(),
+        "integer" => matches!(format, "int32" | "int64"),
+        "number" => matches!(format, "float" | "double"),
+        _ => false,
+    }
+}
 
 /// Whether a string is valid in a format.
 pub(crate) fn is_valid(format: &str, text: &str) -> bool {
-    match format.replace('-', "").as_str() {
+    check(format, text).unwrap_or(true)
+}
+
+/// `None` for an unknown format. Empty strings are decided without a pattern, so that looking up a format compiles none.
+fn check(format: &str, text: &str) -> Option<bool> {
+    let matches = |pattern: &LazyLock<Regex>| !text.is_empty() && pattern.is_match(text);
+    Some(match format.replace('-', "").as_str() {
         "bsonobjectid" => text.len() == 24 && text.bytes().all(|c| c.is_ascii_hexdigit()),
-        "uri" => URI.is_match(text),
-        "email" => EMAIL.is_match(text),
-        "hostname" => text.len() <= 255 && HOSTNAME.is_match(text),
-        "ipv4" => text.parse::<Ipv4Addr>().is_ok(),
+        "uri" => kontiki_cel::is_request_uri(text),
+        "email" => !text.is_empty() && EMAIL.is_match(bare_address(text)),
+        "hostname" => {
+            text.len() <= 255
+                && text.split('.').all(|label| label.len() <= 63)
+                && matches(&HOSTNAME)
+        }
+        "ipv4" => text.contains('.') && is_ip(text),
         "ipv6" => text.parse::<Ipv6Addr>().is_ok(),
         "cidr" => Cidr::parse(text).is_some(),
-        "mac" => MAC.is_match(text),
-        "uuid" => UUID.is_match(text),
-        "uuid3" => UUID.is_match(text) && version(text) == Some('3'),
-        "uuid4" => UUID.is_match(text) && version(text) == Some('4'),
-        "uuid5" => UUID.is_match(text) && version(text) == Some('5'),
+        "mac" => matches(&MAC),
+        "uuid" => matches(&UUID),
+        "uuid3" => matches(&UUID) && has_version(text, '3'),
+        "uuid4" => matches(&UUID) && has_version(text, '4'),
+        "uuid5" => matches(&UUID) && has_version(text, '5'),
         "isbn" => isbn10(text) || isbn13(text),
         "isbn10" => isbn10(text),
         "isbn13" => isbn13(text),
         "creditcard" => CREDIT_CARD.is_match(&digits(text)) && luhn(&digits(text)),
-        "ssn" => SSN.is_match(text),
-        "hexcolor" => HEX_COLOR.is_match(text),
-        "rgbcolor" => RGB_COLOR.is_match(text),
-        "byte" => STANDARD.decode(text).is_ok(),
-        "date" => text.len() == 10 && text.parse::<Date>().is_ok(),
-        "duration" => DURATION.is_match(text) || VERBOSE_DURATION.is_match(text),
+        "ssn" => matches(&SSN),
+        "hexcolor" => matches(&HEX_COLOR),
+        "rgbcolor" => matches(&RGB_COLOR),
+        "byte" => kontiki_cel::is_base64(text),
+        "date" => is_date(text),
+        "duration" => kontiki_cel::parse_schema_duration(text).is_some(),
         "datetime" => is_datetime(text),
         "k8sshortname" => names::dns1123_label(text).is_empty(),
         "k8slongname" => names::dns1123_subdomain(text).is_empty(),
-        _ => true,
-    }
+        "password" => true,
+        _ => return None,
+    })
 }
 
-fn version(uuid: &str) -> Option<char> {
-    uuid.chars().filter(|c| *c != '-').nth(12)
+/// The address in `Name <address>`.
+fn bare_address(text: &str) -> &str {
+    let text = text.trim();
+    let named = text
+        .strip_suffix('>')
+        .and_then(|text| text.rsplit_once('<'));
+    named.map_or(text, |(_, address)| address)
+}
+
+/// Upstream allows leading zeros in an IPv4 address.
+fn is_ip(text: &str) -> bool {
+    let is_octet = |part: &str| !part.starts_with('+') && part.parse::<u8>().is_ok();
+    text.split('.').count() == 4 && text.split('.').all(is_octet)
+        || text.parse::<Ipv6Addr>().is_ok()
+}
+
+/// Versions 4 and 5 must also have the variant of RFC 4122.
+fn has_version(uuid: &str, version: char) -> bool {
+    let digit = |n: usize| uuid.chars().filter(|c| *c != '-').nth(n);
+    digit(12) == Some(version)
+        && (version == '3' || digit(16).is_some_and(|c| "89abAB".contains(c)))
 }
 
 fn digits(text: &str) -> String {
@@ -127,11 +162,14 @@ fn isbn13(text: &str) -> bool {
     })
 }
 
+fn is_date(text: &str) -> bool {
+    text.len() == "2006-01-02".len() && text.parse::<Date>().is_ok()
+}
+
 /// RFC 3339 with a zone, the letters in either case.
 fn is_datetime(text: &str) -> bool {
-    let is_full =
-        text.len() >= "2006-01-02T15:04:05Z".len() && matches!(text.as_bytes()[10], b'T' | b't');
-    is_full && text.to_uppercase().parse::<Timestamp>().is_ok()
+    let parts = text.split_once(['T', 't']);
+    parts.is_some_and(|(date, time)| is_date(date) && TIME_OF_DAY.is_match(time))
 }
 
 #[cfg(test)]
@@ -164,6 +202,15 @@ mod tests {
             ("date", "2026-11-25", "2026-13-25"),
             ("duration", "1h30m", "an hour"),
             ("duration", "3 days", "3 dogs"),
+            ("duration", "-1.5h", "15"),
+            ("email", "A B <a@example.com>", "a..b@example.com"),
+            ("uri", "/a b", "http://a b/"),
+            ("ipv4", "010.0.0.1", "::1"),
+            (
+                "date-time",
+                "2026-11-25t10:00:00.5+01:00",
+                "2026-11-25T10:00+01:00",
+            ),
             ("date-time", "2026-11-25T10:00:00Z", "2026-11-25 10:00"),
             ("bsonobjectid", "507f1f77bcf86cd799439011", "507f"),
         ] {

@@ -30,6 +30,20 @@ fn walk(path: &Path<'_>, schema: &Structural, value: &Value, errors: &mut Vec<Fi
             }
         }
         Value::Array(items) => {
+            let is_keyed = matches!(schema.list, Some(ListKind::Map(_)));
+            let is_malformed = |item: &Value| is_keyed && !item.is_object() && !item.is_null();
+            if let Some(idx) = items
+                .iter()
+                .position(is_malformed)
+                .filter(|_| errors.len() < MAX_REPORTED)
+            {
+                let detail = "must be an object for an array of list-type map";
+                errors.push(FieldError::invalid(
+                    path.index(idx).to_string(),
+                    &items[idx],
+                    detail,
+                ));
+            }
             for (idx, identity_value) in duplicates(schema, items, MAX_REPORTED - errors.len()) {
                 errors.push(FieldError::duplicate(
                     path.index(idx).to_string(),

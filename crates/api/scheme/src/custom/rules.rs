@@ -8,27 +8,24 @@ use std::collections::BTreeMap;
 
 use kontiki_apimachinery::field_error::{ErrorKind, FieldError};
 use kontiki_apimachinery::field_path::Path;
-use kontiki_cel::{Budget, Environment, EvalError, Program, Type, Variables};
+use kontiki_cel::{Budget, CompileError, Environment, EvalError, Program, Type, Variables};
 use serde_json::Value;
 
+use super::field_path;
 use super::lists::OldItems;
 use super::structural::Structural;
 use super::validate::{MAX_REPORTED, MAX_STEPS, field};
 
+mod check;
 mod size_bounds;
 mod types;
 
-use size_bounds::size_bounds;
+pub use check::{ExpressionCost, compile_rules, validate_rule_fields};
 pub use size_bounds::{max_cardinality, max_elements};
 use types::type_of;
 
-/// The valid values of a rule's `reason`.
-pub(crate) const REASONS: [&str; 4] = [
-    "FieldValueInvalid",
-    "FieldValueForbidden",
-    "FieldValueRequired",
-    "FieldValueDuplicate",
-];
+/// Upstream's limit on the result of a `messageExpression`.
+const MAX_MESSAGE_BYTES: usize = 5 * 1024;
 
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
@@ -53,18 +50,19 @@ struct Node {
 #[derive(Debug)]
 pub(crate) struct Rule {
     source: Box<str>,
-    program: Result<Program, String>,
+    program: Result<Program, CompileError>,
     message: Option<Box<str>>,
     message_program: Option<Program>,
     reason: Box<str>,
-    field_path: Box<str>,
+    /// The field that errors name, relative to `self`.
+    field_path: String,
     is_transition: bool,
     has_optional_old_self: bool,
 }
 
 impl Rules {
     pub(crate) fn compile(schema: &Structural) -> Self {
-        Self(Node::compile(schema, true))
+        Self(Node::compile(schema, true, None))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -73,22 +71,49 @@ impl Rules {
 
     /// Evaluates the rules for an object.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        self.evaluate(new, old, true, &mut Budget::new(kontiki_cel::TOTAL_UNITS))
+    }
+
+    fn evaluate(
+        &self,
+        new: &Value,
+        old: Option<&Value>,
+        ratchets: bool,
+        budget: &mut Budget,
+    ) -> Vec<FieldError> {
         let Some(node) = &self.0 else {
             return Vec::new();
         };
         let mut evaluation = Evaluation {
-            budget: Budget::new(kontiki_cel::TOTAL_UNITS),
+            budget,
             errors: Vec::new(),
+            ratchets,
             is_exhausted: false,
             n_steps_left: MAX_STEPS,
         };
-        evaluation.node(node, new, old, &Path::EMPTY);
+        evaluation.node(node, new, old, false, &Path::EMPTY);
         evaluation.errors
     }
 }
 
+/// Evaluates the rules of a schema for its default: as a value that stays the same, and as a new one.
+pub fn validate_default(
+    schema: &Structural,
+    default: &Value,
+    budget: &mut Budget,
+) -> Vec<FieldError> {
+    let rules = Rules(Node::compile(schema, schema.is_embedded, Some(default)));
+    let errors = rules.evaluate(default, Some(default), false, budget);
+    if errors.is_empty() {
+        rules.evaluate(default, None, false, budget)
+    } else {
+        errors
+    }
+}
+
 impl Node {
-    fn compile(schema: &Structural, is_resource: bool) -> Option<Self> {
+    /// If the rules are only needed for one value, the properties that it lacks are left out.
+    fn compile(schema: &Structural, is_resource: bool, only_for: Option<&Value>) -> Option<Self> {
         if !schema.any(&|schema| schema.rules.is_some()) {
             return None;
         }
@@ -99,17 +124,21 @@ impl Node {
             .and_then(Value::as_array)
             .into_iter()
             .flatten();
-        let child = |schema: &Structural| Node::compile(schema, schema.is_embedded);
-        let properties = schema
-            .properties
-            .iter()
-            .filter_map(|(name, property)| Some((name.clone(), child(property)?)));
+        let child = |schema: &Structural| Node::compile(schema, schema.is_embedded, None);
+        let properties = schema.properties.iter().filter_map(|(name, property)| {
+            let only_for = match only_for {
+                Some(value) => Some(value.get(&**name)?),
+                None => None,
+            };
+            let node = Node::compile(property, property.is_embedded, only_for)?;
+            Some((name.clone(), node))
+        });
         let list_schema = Structural {
             list: schema.list.clone(),
             ..Structural::default()
         };
         Some(Self {
-            rules: rules.map(|rule| Rule::compile(rule, &ty)).collect(),
+            rules: rules.map(|rule| Rule::compile(rule, schema, &ty)).collect(),
             kind: schema.kind.clone(),
             properties: properties.collect(),
             additional: schema.additional_schema().and_then(child).map(Box::new),
@@ -120,33 +149,46 @@ impl Node {
     }
 }
 
+/// The environments of a rule whose `self` has the type `ty`: without `oldSelf`, and with it.
+fn environments(rule: &Value, ty: &Type, base: Environment) -> (Environment, Environment) {
+    let plain = base.with_variable("self", ty.clone());
+    let old = if rule["optionalOldSelf"] == true {
+        Type::optional(ty.clone())
+    } else {
+        ty.clone()
+    };
+    (plain.clone(), plain.with_variable("oldSelf", old))
+}
+
+/// Compiles the expression of a rule. Also returns whether it needs `oldSelf`.
+fn compile_condition(
+    source: &str,
+    (plain, with_old): &(Environment, Environment),
+) -> (Result<Program, CompileError>, bool) {
+    match Program::compile_expecting(source, plain, &[Type::Bool]) {
+        Ok(program) => (Ok(program), false),
+        Err(_) => (
+            Program::compile_expecting(source, with_old, &[Type::Bool]),
+            true,
+        ),
+    }
+}
+
 impl Rule {
-    /// Compiles a rule whose `self` has the type `ty`.
-    pub(crate) fn compile(rule: &Value, ty: &Type) -> Self {
+    /// Compiles a stored rule of `schema`, whose values have the type `ty`.
+    fn compile(rule: &Value, schema: &Structural, ty: &Type) -> Self {
         let text = |name: &str| rule[name].as_str().unwrap_or_default();
-        let has_optional_old_self = rule["optionalOldSelf"] == true;
-        let plain = Environment::new().with_variable("self", ty.clone());
-        let old = if has_optional_old_self {
-            Type::optional(ty.clone())
-        } else {
-            ty.clone()
-        };
-        let with_old = plain.clone().with_variable("oldSelf", old);
-        let without_old = Program::compile_expecting(text("rule"), &plain, &[Type::Bool]);
-        let (program, is_transition) = match without_old {
-            Ok(program) => (Ok(program), false),
-            Err(_) => {
-                let program = Program::compile_expecting(text("rule"), &with_old, &[Type::Bool]);
-                (program.map_err(|error| error.to_string()), true)
-            }
-        };
+        let environments = environments(rule, ty, Environment::new());
+        let (program, is_transition) = compile_condition(text("rule"), &environments);
         let message_program = match text("messageExpression") {
             "" => None,
-            source => {
-                let environment = if is_transition { &with_old } else { &plain };
-                Program::compile_expecting(source, environment, &[Type::String]).ok()
-            }
+            source => Program::compile_expecting(source, &environments.1, &[Type::String]).ok(),
         };
+        // Earlier versions did not validate the path.
+        let field_path = field_path::resolve(schema, text("fieldPath"), true).map_or_else(
+            |_| text("fieldPath").trim_start_matches('.').to_owned(),
+            |field| field.path,
+        );
         Self {
             source: text("rule").trim().into(),
             program,
@@ -155,9 +197,9 @@ impl Rule {
                 .map(Into::into),
             message_program,
             reason: text("reason").into(),
-            field_path: text("fieldPath").into(),
+            field_path,
             is_transition,
-            has_optional_old_self,
+            has_optional_old_self: rule["optionalOldSelf"] == true,
         }
     }
 
@@ -166,32 +208,50 @@ impl Rule {
     }
 
     /// The error for a rule that evaluated to false.
-    fn violation(&self, node: &Node, path: &Path<'_>, detail: String) -> FieldError {
-        let path = format!("{path}{}", self.field_path);
-        let path = match path.trim_start_matches('.') {
-            "" => "<nil>",
-            path => path,
+    fn violation(&self, value: &Value, path: &Path<'_>, detail: String) -> FieldError {
+        let path = match self.field_path.as_str() {
+            "" => field(path),
+            below => path.child(below).to_string(),
         };
-        match &*self.reason {
-            "FieldValueForbidden" => FieldError::forbidden(path, detail),
-            "FieldValueRequired" => FieldError::required(path, detail),
-            "FieldValueDuplicate" => FieldError::duplicate(path, &*node.kind),
-            _ => FieldError::invalid(path, &*node.kind, detail),
-        }
+        // Objects and lists are too large to show.
+        let shown = Some(value).filter(|value| !value.is_object() && !value.is_array());
+        let mut error = match &*self.reason {
+            "FieldValueForbidden" => return FieldError::forbidden(path, detail),
+            "FieldValueRequired" => return FieldError::required(path, detail),
+            "FieldValueDuplicate" => FieldError::duplicate(path, shown),
+            _ => FieldError::invalid(path, shown, detail),
+        };
+        error.bad_value.take_if(|_| shown.is_none());
+        error
     }
 }
 
-struct Evaluation {
-    budget: Budget,
+struct Evaluation<'b> {
+    budget: &'b mut Budget,
     errors: Vec<FieldError>,
+    /// Whether the rules of unchanged values are skipped.
+    ratchets: bool,
     is_exhausted: bool,
     /// The remaining number of rules to visit. `budget` does not bound this, because skipped and literal rules cost nothing.
     n_steps_left: usize,
 }
 
-impl Evaluation {
-    fn node(&mut self, node: &Node, new: &Value, old: Option<&Value>, path: &Path<'_>) {
-        let is_unchanged = !node.rules.is_empty() && old == Some(new);
+impl Evaluation<'_> {
+    /// `is_unchanged` tells that an enclosing value has not changed. The items of most lists have no old value of their own.
+    fn node(
+        &mut self,
+        node: &Node,
+        new: &Value,
+        old: Option<&Value>,
+        is_unchanged: bool,
+        path: &Path<'_>,
+    ) {
+        if new.is_null() {
+            return;
+        }
+        let old = old.filter(|old| !old.is_null());
+        let needs_comparison = self.ratchets && (!node.rules.is_empty() || new.is_array());
+        let is_unchanged = is_unchanged || needs_comparison && old == Some(new);
         for rule in &node.rules {
             if self.is_done() {
                 return;
@@ -218,14 +278,20 @@ impl Evaluation {
                         (None, None) => continue,
                     };
                     let old = old.and_then(|old| old.get(name));
-                    self.node(child, value, old, &path);
+                    self.node(child, value, old, is_unchanged, &path);
                 }
             }
             Value::Array(items) => {
                 let Some(child) = &node.items else { return };
                 let old_items = OldItems::new(&node.schema, old);
                 for (idx, item) in items.iter().enumerate() {
-                    self.node(child, item, old_items.find(item), &path.index(idx));
+                    self.node(
+                        child,
+                        item,
+                        old_items.find(item),
+                        is_unchanged,
+                        &path.index(idx),
+                    );
                 }
             }
             _ => {}
@@ -280,12 +346,14 @@ impl Evaluation {
                     }
                 });
                 self.budget.deduct(kontiki_cel::PER_CALL_UNITS, &part);
-                let usable = |text: &String| !text.is_empty() && !text.contains('\n');
+                let usable = |text: &String| {
+                    (1..=MAX_MESSAGE_BYTES).contains(&text.len()) && !text.contains('\n')
+                };
                 let detail = detail.filter(usable).unwrap_or_else(|| {
                     let message = rule.message.as_deref().map(str::to_owned);
                     message.unwrap_or_else(|| format!("failed rule: {}", rule.source))
                 });
-                self.errors.push(rule.violation(node, path, detail));
+                self.errors.push(rule.violation(new, path, detail));
             }
             Err(error) => self.failed(node, rule, &error, path),
         }
@@ -336,106 +404,6 @@ pub(crate) fn unchecked() -> FieldError {
         Value::Null,
         "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation",
     )
-}
-
-/// The worst-case cost of one evaluation of an expression in a CRD.
-pub struct ExpressionCost {
-    /// The field path of the expression.
-    pub path: String,
-    /// `rule` or `messageExpression`.
-    pub field: &'static str,
-    pub cost: u64,
-}
-
-/// Validates the rules of a schema, and appends the costs of the valid ones to `priced`.
-pub fn validate_rules(
-    schema: &Structural,
-    is_resource: bool,
-    path: &str,
-    costs: &mut Vec<ExpressionCost>,
-) -> Vec<FieldError> {
-    let rules = schema.rules.as_deref().and_then(Value::as_array);
-    let ty = type_of(schema, is_resource);
-    let extent = size_bounds(schema, is_resource);
-    let variables = [("self", &extent), ("oldSelf", &extent)];
-    let mut errors = Vec::new();
-    for (idx, rule) in rules.into_iter().flatten().enumerate() {
-        if errors.len() >= MAX_REPORTED {
-            break;
-        }
-        let path = format!("{path}.x-kubernetes-validations[{idx}]");
-        let Some(compiled) = check_rule(rule, &ty, &path, &mut errors) else {
-            continue;
-        };
-        let programs = [
-            ("rule", compiled.program.as_ref().ok()),
-            ("messageExpression", compiled.message_program.as_ref()),
-        ];
-        for (what, program) in programs {
-            costs.extend(program.map(|program| ExpressionCost {
-                path: format!("{path}.{what}"),
-                field: what,
-                cost: program.max_cost(&variables),
-            }));
-        }
-    }
-    errors
-}
-
-fn check_rule(rule: &Value, ty: &Type, path: &str, errors: &mut Vec<FieldError>) -> Option<Rule> {
-    let text = |name: &str| rule[name].as_str().unwrap_or_default();
-    if text("rule").trim().is_empty() {
-        let detail = "rule is not specified";
-        errors.push(FieldError::required(format!("{path}.rule"), detail));
-        return None;
-    }
-    if rule["message"].is_string() && text("message").trim().is_empty() {
-        let detail = "message must be non-empty if specified";
-        let field = format!("{path}.message");
-        errors.push(FieldError::invalid(field, text("message"), detail));
-    } else if text("message").trim().contains('\n') {
-        let detail = "message must not contain line breaks";
-        let field = format!("{path}.message");
-        errors.push(FieldError::invalid(field, text("message"), detail));
-    }
-    if text("message").trim().is_empty() && text("rule").trim().contains('\n') {
-        let detail = "message must be specified if rule contains line breaks";
-        errors.push(FieldError::required(format!("{path}.message"), detail));
-    }
-    let reason = rule["reason"].as_str();
-    if let Some(reason) = reason.filter(|reason| !REASONS.contains(reason)) {
-        let mut supported = REASONS;
-        supported.sort_unstable();
-        let field = format!("{path}.reason");
-        errors.push(FieldError::not_supported(field, reason, &supported));
-    }
-    let compiled = Rule::compile(rule, ty);
-    if let Err(error) = &compiled.program {
-        let detail = format!("compilation failed: {error}");
-        errors.push(FieldError::invalid(format!("{path}.rule"), rule, detail));
-        return None;
-    }
-    if rule["optionalOldSelf"] == true && !compiled.is_transition {
-        let detail = "may not be set if oldSelf is not used in rule";
-        let field = format!("{path}.optionalOldSelf");
-        errors.push(FieldError::invalid(field, true, detail));
-    }
-    if !text("messageExpression").is_empty() && compiled.message_program.is_none() {
-        let environment = Environment::new()
-            .with_variable("self", ty.clone())
-            .with_variable("oldSelf", ty.clone());
-        let source = text("messageExpression");
-        let error = Program::compile_expecting(source, &environment, &[Type::String])
-            .err()
-            .map_or_else(
-                || "must evaluate to a string".to_owned(),
-                |error| error.to_string(),
-            );
-        let detail = format!("messageExpression compilation failed: {error}");
-        let field = format!("{path}.messageExpression");
-        errors.push(FieldError::invalid(field, rule, detail));
-    }
-    Some(compiled)
 }
 
 #[cfg(test)]

@@ -79,25 +79,30 @@ impl ScalePaths {
         Ok(())
     }
 
-    /// Checks that both replica counts are in range.
+    /// Checks that both replica counts are in range, and that the selector is a string. Upstream reports these paths with
+    /// their leading dot.
     pub(crate) fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for path in [&self.spec, &self.status] {
-            let Some(value) = lookup(object, path) else {
+            let Some(value) = lookup(object, path).filter(|value| !value.is_null()) else {
                 continue;
             };
-            let field = path.trim_start_matches('.');
-            match value.as_i64() {
-                Some(replicas) if replicas < 0 => {
-                    let detail = "should be a non-negative integer";
-                    errors.push(FieldError::invalid(field, replicas, detail));
+            let detail = match value.as_f64().filter(|count| count.fract() == 0.0) {
+                None => "should be an integer".to_owned(),
+                Some(..0.0) => "should be a non-negative integer".to_owned(),
+                Some(count) if count > f64::from(i32::MAX) => {
+                    format!("should be less than or equal to {}", i32::MAX)
                 }
-                Some(replicas) if replicas > i64::from(i32::MAX) => {
-                    let detail = format!("should be less than or equal to {}", i32::MAX);
-                    errors.push(FieldError::invalid(field, replicas, detail));
-                }
-                _ => {}
-            }
+                Some(_) => continue,
+            };
+            errors.push(FieldError::invalid(&**path, value, detail));
+        }
+        if let Some(path) = self.selector.as_deref()
+            && let Some(value) = lookup(object, path)
+            && !value.is_string()
+            && !value.is_null()
+        {
+            errors.push(FieldError::invalid(path, value, "should be a string"));
         }
         errors
     }
@@ -130,7 +135,7 @@ mod tests {
         object["spec"]["size"] = json!(-1);
         assert_eq!(
             paths.validate(&object)[0].to_string(),
-            "spec.size: Invalid value: -1: should be a non-negative integer"
+            ".spec.size: Invalid value: -1: should be a non-negative integer"
         );
         let none = paths.to_scale(&json!({"spec": {}})).unwrap_err();
         assert_eq!(

@@ -82,11 +82,7 @@ pub(crate) struct Pattern {
 impl Pattern {
     /// Whether a string matches. An invalid pattern allows everything.
     pub(crate) fn allows(&self, text: &str) -> bool {
-        let compile = || {
-            pattern::compile(&self.source, pattern::MAX_PROGRAM_BYTES)
-                .0
-                .ok()
-        };
+        let compile = || pattern::compile_stored(&self.source).ok();
         let compiled = self.compiled.get_or_init(compile).as_ref();
         compiled.is_none_or(|regex| regex.is_match(text))
     }
@@ -178,6 +174,11 @@ impl Structural {
         self.properties
             .get(name)
             .or_else(|| self.additional_schema())
+    }
+
+    /// The schema's `format`.
+    pub(crate) fn format(&self) -> Option<&str> {
+        self.validation.as_ref()?.format.as_deref()
     }
 
     /// Whether `has` is true for this schema or any schema nested in it.

@@ -16,7 +16,8 @@ enum Level {
 pub fn validate(path: &str, schema: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     validate_invariants(path, schema, Level::Root, &mut errors);
-    validate_completeness(path, schema, schema, &mut errors);
+    // Upstream only requires this of the alternatives at the root, and published definitions rely on that.
+    require_alternatives_specified(path, path, schema, schema, &mut errors);
     errors.sort_by_cached_key(ToString::to_string);
     errors
 }
@@ -63,7 +64,7 @@ fn validate_invariants(path: &str, schema: &Value, level: Level, errors: &mut Ve
         };
         errors.push(FieldError::required(child("type"), detail));
     }
-    if is_embedded && schema["additionalProperties"].is_object() {
+    if is_embedded && !schema["additionalProperties"].is_null() {
         let detail = "must not be used if x-kubernetes-embedded-resource is set";
         errors.push(FieldError::forbidden(child("additionalProperties"), detail));
     }
@@ -97,7 +98,7 @@ fn validate_children(path: &str, schema: &Value, level: Level, errors: &mut Vec<
     }
     let additional = &schema["additionalProperties"];
     let child_path = format!("{path}.additionalProperties");
-    if additional.is_object() || *additional == true {
+    if !additional.is_null() {
         if level == Level::Root {
             let detail = "must not be used at the root";
             errors.push(FieldError::forbidden(child_path.clone(), detail));
@@ -149,7 +150,7 @@ fn metadata(path: &str, schema: &Value, level: Level, errors: &mut Vec<FieldErro
         .into_iter()
         .flatten()
         .all(|(keyword, value)| match keyword.as_str() {
-            "type" | "default" | "description" | "title" => true,
+            "type" | "default" | "example" | "externalDocs" => true,
             "properties" => names_only(value),
             _ => value.is_null(),
         });
@@ -222,7 +223,6 @@ fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut 
         ("title", "must be empty to be structural"),
         ("description", "must be empty to be structural"),
         ("nullable", "must be false to be structural"),
-        ("externalDocs", "must be undefined to be structural"),
         (
             "x-kubernetes-preserve-unknown-fields",
             "must be false to be structural",
@@ -250,7 +250,8 @@ fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut 
         ("x-kubernetes-validations", "must be empty to be structural"),
     ] {
         let is_set = match &schema[keyword] {
-            Value::Null | Value::Bool(false) => false,
+            Value::Null => false,
+            Value::Bool(false) => !detail.starts_with("must be false"),
             Value::String(text) => !text.is_empty(),
             Value::Array(items) => !items.is_empty(),
             _ => true,
@@ -262,41 +263,6 @@ fn validate_nested(path: &str, schema: &Value, skips_any_of: bool, errors: &mut 
 }
 
 /// Everything that is validated within `allOf` and similar keywords must also be specified outside of them.
-fn validate_completeness(path: &str, schema: &Value, shape: &Value, errors: &mut Vec<FieldError>) {
-    for keyword in ["anyOf", "allOf", "oneOf"] {
-        for (idx, child_schema) in schema[keyword].as_array().into_iter().flatten().enumerate() {
-            require_specified(
-                &format!("{path}.{keyword}[{idx}]"),
-                path,
-                child_schema,
-                shape,
-                errors,
-            );
-        }
-    }
-    if let Some(child_schema @ Value::Object(_)) = schema.get("not") {
-        require_specified(&format!("{path}.not"), path, child_schema, shape, errors);
-    }
-    for (name, child_schema) in schema["properties"].as_object().into_iter().flatten() {
-        validate_completeness(
-            &format!("{path}.properties[{name}]"),
-            child_schema,
-            child_schema,
-            errors,
-        );
-    }
-    for keyword in ["items", "additionalProperties"] {
-        if let Some(child_schema @ Value::Object(_)) = schema.get(keyword) {
-            validate_completeness(
-                &format!("{path}.{keyword}"),
-                child_schema,
-                child_schema,
-                errors,
-            );
-        }
-    }
-}
-
 fn require_specified(
     child_path: &str,
     shape_path: &str,

@@ -7,7 +7,7 @@
 use kontiki_apimachinery::field_error::{FieldError, go_quote};
 use kontiki_apimachinery::field_path::Path;
 use kontiki_apimachinery::size::Size;
-use serde_json::Value;
+use serde_json::{Number, Value};
 
 use super::formats;
 use super::lists::OldItems;
@@ -77,6 +77,9 @@ impl Validator {
             return;
         }
         self.check_type(path, schema, new);
+        if let Value::Number(number) = new {
+            self.check_range(path, schema, number);
+        }
         if let Some(values) = schema.validation.as_deref() {
             self.check_values(path, values, new);
         }
@@ -107,6 +110,34 @@ impl Validator {
             self.report(|| {
                 let detail = format!("{path} in body must be of type {expected}: \"{actual}\"");
                 FieldError::type_invalid(field(path), actual, detail)
+            });
+        }
+    }
+
+    /// A number must fit the Go type that its format stands for, or the clients of its controller could not decode it.
+    fn check_range(&mut self, path: &Path<'_>, schema: &Structural, number: &Number) {
+        let float = number.as_f64().unwrap_or_default();
+        let (fits, format) = match (&*schema.kind, schema.format()) {
+            ("integer", Some("int32")) => {
+                let range = f64::from(i32::MIN)..=f64::from(i32::MAX);
+                (range.contains(&float), "with format int32")
+            }
+            ("integer", format) => (
+                number.is_i64() || float.abs() < i64::MAX as f64,
+                format
+                    .filter(|format| *format == "int64")
+                    .map_or("(default format)", |_| "with format int64"),
+            ),
+            ("number", Some("float")) => ((float as f32).is_finite(), "with format float"),
+            _ => return,
+        };
+        if !fits {
+            self.report(|| {
+                let detail = format!(
+                    "Checked value must be of type {} {format} in {path}",
+                    schema.kind
+                );
+                FieldError::invalid("<nil>", "", detail)
             });
         }
     }
@@ -164,16 +195,15 @@ impl Validator {
     fn check_text(&mut self, path: &Path<'_>, values: &ValueValidation, text: &str) {
         self.charge(text.len() / BYTES_PER_STEP);
         let length = || text.chars().count() as u64;
+        // Upstream only reports the first of these three.
         if let Some(max) = values.max_length.filter(|max| length() > *max) {
             self.report(|| FieldError::too_long(field(path), max as usize));
-        }
-        if let Some(min) = values.min_length.filter(|min| length() < *min) {
+        } else if let Some(min) = values.min_length.filter(|min| length() < *min) {
             self.report(|| {
                 let detail = format!("{path} in body should be at least {min} chars long");
                 FieldError::invalid(field(path), text, detail)
             });
-        }
-        if let Some(pattern) = values
+        } else if let Some(pattern) = values
             .pattern
             .as_ref()
             .filter(|pattern| !pattern.allows(text))
@@ -211,7 +241,7 @@ impl Validator {
         };
         if let Some(divisor) = values.multiple_of
             && divisor != 0.0
-            && (number / divisor).fract() != 0.0
+            && !is_multiple(value, divisor)
         {
             report_bound("a multiple of", divisor);
         }
@@ -380,6 +410,16 @@ fn is_integer(number: &serde_json::Number) -> bool {
     !number.is_f64() || number.as_f64().is_some_and(|number| number.fract() == 0.0)
 }
 
+/// Allows for rounding errors, by which 0.3 would be no multiple of 0.1.
+fn is_multiple(number: &Value, divisor: f64) -> bool {
+    const RELATIVE_ERROR: f64 = 1e-9;
+    if let (Some(number), true) = (number.as_i64(), divisor.fract() == 0.0) {
+        return number.wrapping_rem(divisor as i64) == 0;
+    }
+    let quotient = number.as_f64().unwrap_or_default() / divisor;
+    (quotient - quotient.round()).abs() <= RELATIVE_ERROR * quotient.abs()
+}
+
 /// A number as Go's `%v` prints a float.
 fn format_float(number: f64) -> String {
     if number.fract() == 0.0 && number.abs() < 1e21 {
@@ -410,6 +450,32 @@ mod tests {
         assert!(errors[0].detail.contains("steps"), "{errors:?}");
         // An unchanged value takes one step, so an expensive object can still lose its finalizers.
         assert_eq!(validate_value(&schema, &list, Some(&list), &mut 2), []);
+    }
+
+    #[test]
+    fn numbers_are_checked_like_upstream() {
+        for (schema, good, bad) in [
+            (
+                json!({"type": "number", "multipleOf": 0.1}),
+                json!(0.3),
+                json!(0.35),
+            ),
+            (
+                json!({"type": "integer", "multipleOf": 2}),
+                json!(i64::MAX - 1),
+                json!(i64::MAX),
+            ),
+            (
+                json!({"type": "integer", "format": "int32"}),
+                json!(i32::MAX),
+                json!(1_i64 << 31),
+            ),
+            (json!({"type": "integer"}), json!(i64::MAX), json!(1e19)),
+        ] {
+            let schema = Structural::from_json(&schema);
+            assert_eq!(validate(&schema, &good, None), [], "{good}");
+            assert_eq!(validate(&schema, &bad, None).len(), 1, "{bad}");
+        }
     }
 
     #[test]

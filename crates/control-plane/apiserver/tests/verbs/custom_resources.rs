@@ -94,7 +94,7 @@ async fn objects_are_pruned_defaulted_and_checked() {
         ),
         (
             json!({"cron": "a", "replicas": 7}),
-            "spec: Invalid value: \"object\": too many",
+            "spec: Invalid value: too many",
         ),
         (
             json!({"cron": "a", "ports": [{"name": "x"}, {"name": "x"}]}),

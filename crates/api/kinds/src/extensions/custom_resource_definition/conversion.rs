@@ -1,104 +1,77 @@
 //! Validation of `spec.conversion`.
 
+use std::collections::BTreeSet;
+
+use k8s_openapi::api::admissionregistration::v1::WebhookClientConfig;
 use kontiki_apimachinery::field_error::FieldError;
+use kontiki_apimachinery::field_path::{Errors, Path};
+use kontiki_apimachinery::json::list;
+use kontiki_apimachinery::names::dns1035_label;
 use serde_json::Value;
 
 use super::text;
+use crate::admissionregistration::common::client;
+use crate::validation::decode_field;
 
 /// The supported versions of `ConversionReview`.
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
+/// Upstream reports errors under the field names of its internal version.
+const CLIENT_CONFIG: Path<'static> = Path::root("spec.conversion.webhookClientConfig");
+const VERSIONS: Path<'static> = Path::root("spec.conversion.conversionReviewVersions");
 
 pub(super) fn validate(spec: &Value) -> Vec<FieldError> {
-    let conversion = &spec["conversion"];
-    let mut errors = Vec::new();
-    match text(conversion, "strategy") {
-        "" => errors.push(FieldError::required("spec.conversion.strategy", "")),
-        "None" => {
-            if conversion["webhook"].is_object() {
-                let path = "spec.conversion.webhook";
-                let detail = "should not be set when strategy is not set to Webhook";
-                errors.push(FieldError::forbidden(path, detail));
+    let (conversion, mut errors) = (&spec["conversion"], Errors::default());
+    let strategy = text(conversion, "strategy");
+    errors.one_of(
+        Path::root("spec.conversion.strategy"),
+        strategy,
+        &["None", "Webhook"],
+    );
+    let config = &conversion["webhook"]["clientConfig"];
+    let versions = list(conversion, "/webhook/conversionReviewVersions");
+    if strategy != "Webhook" {
+        for (path, is_set) in [
+            (CLIENT_CONFIG, !config.is_null()),
+            (VERSIONS, !versions.is_empty()),
+        ] {
+            if is_set {
+                errors.forbidden(
+                    path,
+                    "should not be set when strategy is not set to Webhook",
+                );
             }
         }
-        "Webhook" => errors.extend(validate_webhook(&conversion["webhook"])),
-        other => {
-            let path = "spec.conversion.strategy";
-            errors.push(FieldError::not_supported(path, other, &["None", "Webhook"]));
-        }
+        return errors.0;
     }
-    errors
+    if config.is_null() {
+        errors.required(CLIENT_CONFIG, "required when strategy is set to Webhook");
+    } else if let Some(config) =
+        decode_field::<WebhookClientConfig>(&mut errors, CLIENT_CONFIG, config)
+    {
+        client::validate(&mut errors, &CLIENT_CONFIG, &config);
+    }
+    validate_review_versions(&mut errors, versions);
+    errors.0
 }
 
-fn validate_webhook(webhook: &Value) -> Vec<FieldError> {
-    let path = "spec.conversion.webhookClientConfig";
-    let mut errors = Vec::new();
-    let client = &webhook["clientConfig"];
-    let (url, service) = (&client["url"], &client["service"]);
-    match (url.as_str(), service.is_object()) {
-        (None, false) | (Some(_), true) => {
-            let detail = "exactly one of url or service is required";
-            errors.push(FieldError::required(path, detail));
-        }
-        (Some(url), false) => errors.extend(validate_url(&format!("{path}.url"), url)),
-        (None, true) => errors.extend(service_errors(&format!("{path}.service"), service)),
-    }
-    let versions: Vec<&str> = webhook["conversionReviewVersions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
-    let path = "spec.conversion.conversionReviewVersions";
+fn validate_review_versions(errors: &mut Errors, versions: &[Value]) {
     if versions.is_empty() {
-        errors.push(FieldError::required(path, ""));
-    } else if !versions
-        .iter()
-        .any(|version| REVIEW_VERSIONS.contains(version))
-    {
+        return errors.required(VERSIONS, "");
+    }
+    let mut seen = BTreeSet::new();
+    for (path, version) in VERSIONS.items(versions) {
+        let version = version.as_str().unwrap_or_default();
+        if seen.insert(version) {
+            errors.check(path, version, dns1035_label);
+        } else {
+            errors.invalid(path, version, "duplicate version");
+        }
+    }
+    if !REVIEW_VERSIONS.iter().any(|version| seen.contains(version)) {
         let detail = format!(
             "must include at least one of {}",
             REVIEW_VERSIONS.join(", ")
         );
-        errors.push(FieldError::invalid(path, &versions, detail));
+        errors.invalid(VERSIONS, versions, detail);
     }
-    errors
-}
-
-fn validate_url(path: &str, url: &str) -> Option<FieldError> {
-    const DESIRED_FORMAT: &str = "; desired format: https://host[/path]";
-    let invalid = |message: &str| {
-        Some(FieldError::invalid(
-            path,
-            url,
-            format!("{message}{DESIRED_FORMAT}"),
-        ))
-    };
-    let Some((scheme, rest)) = url.split_once("://") else {
-        return invalid("'https' is the only allowed URL scheme");
-    };
-    let (host, query) = (rest.split(['/', '?', '#']).next().unwrap_or_default(), rest);
-    match () {
-        () if scheme != "https" => invalid("'https' is the only allowed URL scheme"),
-        () if host.is_empty() => invalid("host must be specified"),
-        () if host.contains('@') => invalid("user information is not permitted in the URL"),
-        () if query.contains('#') => invalid("fragments are not permitted in the URL"),
-        () if query.contains('?') => invalid("query parameters are not permitted in the URL"),
-        () => None,
-    }
-}
-
-fn service_errors(path: &str, service: &Value) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    for field in ["name", "namespace"] {
-        if text(service, field).is_empty() {
-            let detail = format!("service {field} is required");
-            errors.push(FieldError::required(format!("{path}.{field}"), detail));
-        }
-    }
-    let port = service["port"].as_i64().unwrap_or(443);
-    for message in kontiki_apimachinery::names::port_number(port) {
-        let detail = format!("port is not valid: {message}");
-        errors.push(FieldError::invalid(format!("{path}.port"), port, detail));
-    }
-    errors
 }

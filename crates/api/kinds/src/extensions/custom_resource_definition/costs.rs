@@ -66,6 +66,9 @@ impl Costs {
                 errors.push(FieldError::forbidden(path.clone(), detail));
             }
             self.total = self.total.saturating_add(cost);
+            if cost < VERSION_LIMIT / 100 {
+                continue;
+            }
             self.most_expensive.push((cost, path));
             self.most_expensive.sort_by(|(a, _), (b, _)| b.cmp(a));
             self.most_expensive.truncate(MAX_REPORTED);
@@ -78,13 +81,13 @@ impl Costs {
         if self.total <= VERSION_LIMIT {
             return Vec::new();
         }
-        const CONTRIBUTED: &str = "contributed to estimated rule & messageExpression cost total exceeding cost limit for entire OpenAPIv3 schema";
+        const CONTRIBUTED: &str = "contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema";
         let mut errors: Vec<FieldError> = self
             .most_expensive
             .into_iter()
             .map(|(_, path)| FieldError::forbidden(path, CONTRIBUTED))
             .collect();
-        let what = "x-kubernetes-validations estimated rule & messageExpression cost total for entire OpenAPIv3 schema";
+        let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
         let detail = exceeded(what, self.total, VERSION_LIMIT);
         errors.push(FieldError::forbidden(path, detail));
         errors
@@ -110,7 +113,8 @@ fn exceeded(what: &str, cost: u64, limit: u64) -> String {
 mod tests {
     use serde_json::{Value, json};
 
-    use super::super::schema::{DefaultsBudget, validate};
+    use super::super::defaults::DefaultsBudget;
+    use super::super::schema::validate;
     use crate::testing::texts;
 
     /// The errors of a schema with a rule on a list.
@@ -129,11 +133,11 @@ mod tests {
         let rule = "self.list.all(x, self.list.all(y, x == y))";
         let detail = "exceeds budget by factor of more than 100x (try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared)";
         let path = "s.properties[spec].x-kubernetes-validations[0].rule";
-        let total = "rule & messageExpression cost total for entire OpenAPIv3 schema";
+        let total = "rule cost total for entire OpenAPIv3 schema";
         let expected = [
             format!("{path}: Forbidden: estimated rule cost {detail}"),
             format!(
-                "{path}: Forbidden: contributed to estimated rule & messageExpression cost total exceeding cost limit for entire OpenAPIv3 schema"
+                "{path}: Forbidden: contributed to estimated rule cost total exceeding cost limit for entire OpenAPIv3 schema"
             ),
             format!("s: Forbidden: x-kubernetes-validations estimated {total} {detail}"),
         ];

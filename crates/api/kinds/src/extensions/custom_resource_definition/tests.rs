@@ -44,7 +44,7 @@ fn defaults_and_status_match_upstream() {
     assert_eq!(stored["spec"]["conversion"], json!({"strategy": "None"}));
     assert_eq!(
         stored["status"],
-        json!({"acceptedNames": {"kind": "", "plural": ""}, "conditions": [],
+        json!({"acceptedNames": {"kind": "", "plural": ""}, "conditions": null,
             "storedVersions": ["v1"]})
     );
     let mut new = stored.clone();
@@ -79,30 +79,41 @@ fn create_errors_match_upstream() {
             ("/spec/names/listKind", json!("CronTab"),
              "spec.names.listKind: Invalid value: \"CronTab\": kind and listKind may not be the same"),
             ("/spec/versions/0/schema", Value::Null,
-             "spec.versions[0].schema.openAPIV3Schema: Required value: schemas are required"),
+             "spec.versions[0].schema.openAPIV3Schema: Required value"),
             ("/spec/versions/0/deprecationWarning", json!("x"),
              "spec.versions[0].deprecationWarning: Invalid value: \"x\": can only be set for deprecated versions"),
             ("/spec/versions/0/subresources/scale/specReplicasPath", json!(".status.x"),
              "spec.subresources.scale.specReplicasPath: Invalid value: \".status.x\": should be a json path under .spec"),
             ("/spec/versions/0/additionalPrinterColumns/0/jsonPath", json!("spec"),
-             "spec.additionalPrinterColumns[0].jsonPath: Invalid value: \"spec\": must be a simple json path starting with ."),
+             "spec.additionalPrinterColumns[0].JSONPath: Invalid value: \"spec\": must be a simple json path starting with ."),
             ("/spec/versions/0/selectableFields/0/jsonPath", json!(".spec"),
              "spec.selectableFields[0].jsonPath: Invalid value: \".spec\": must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed."),
             ("/spec/conversion", json!({"strategy": "Magic"}),
              "spec.conversion.strategy: Unsupported value: \"Magic\": supported values: \"None\", \"Webhook\""),
             ("/spec/conversion", json!({"strategy": "Webhook"}),
-             "spec.conversion.webhookClientConfig: Required value: exactly one of url or service is required"),
+             "spec.conversion.webhookClientConfig: Required value: required when strategy is set to Webhook"),
             (&path("/type"), Value::Null, "spec.validation.openAPIV3Schema.type: Required value: must not be empty at the root"),
             (&path("/properties/spec/type"), Value::Null,
              "spec.validation.openAPIV3Schema.properties[spec].type: Required value: must not be empty for specified object fields"),
             (&path("/properties/status/properties/replicas/type"), json!("text"),
              "spec.validation.openAPIV3Schema.properties[status].properties[replicas].type: Unsupported value: \"text\": supported values: \"array\", \"boolean\", \"integer\", \"number\", \"object\", \"string\""),
             (&path("/properties/spec/properties/cron/pattern"), json!("["),
-             "spec.validation.openAPIV3Schema.properties[spec].properties[cron].pattern: Invalid value: \"[\": must be a valid regular expression, but isn't: unclosed character class"),
+             "spec.validation.openAPIV3Schema.properties[spec].properties[cron].pattern: Invalid value: \"[\": must be a valid regular expression, but isn't: error parsing regexp: missing closing ]: `[`"),
             (&path("/properties/spec/properties/replicas/default"), json!("one"),
              "spec.validation.openAPIV3Schema.properties[spec].properties[replicas].default: Invalid value: \"string\":  in body must be of type integer: \"string\""),
-            (&path("/properties/spec/anyOf"), json!([{"properties": {"new": {"minLength": 1}}}]),
-             "spec.validation.openAPIV3Schema.properties[spec].properties[new]: Required value: because it is defined in spec.validation.openAPIV3Schema.properties[spec].anyOf[0].properties[new]"),
+            (&path("/anyOf"), json!([{"properties": {"new": {"minLength": 1}}}]),
+             "spec.validation.openAPIV3Schema.properties[new]: Required value: because it is defined in spec.validation.openAPIV3Schema.anyOf[0].properties[new]"),
+            (&path("/properties/spec/anyOf"), json!([{"properties": {"new": {"minLength": 1}}}]), ""),
+            (&path("/nullable"), json!(true), "spec.validation.openAPIV3Schema.nullable: Forbidden: nullable cannot be true at the root"),
+            (&path("/properties/closed"), json!({"type": "object", "additionalProperties": false}), ""),
+            (&path("/properties/kind"), json!({"type": "string", "default": "A"}),
+             "spec.validation.openAPIV3Schema.properties[kind].default: Forbidden: must not be set in top-level kind"),
+            (&path("/properties/n"), json!({"type": "integer", "default": 0, "x-kubernetes-validations": [{"rule": "self > 0"}]}),
+             "spec.validation.openAPIV3Schema.properties[n].default: Invalid value: 0: failed rule: self > 0"),
+            (&path("/properties/list"), json!({"type": "array", "items": {"type": "integer", "x-kubernetes-validations": [{"rule": "self == oldSelf"}]}}),
+             "spec.validation.openAPIV3Schema.properties[list].items.x-kubernetes-validations[0].rule: Invalid value: \"self == oldSelf\": oldSelf cannot be used on the uncorrelatable portion of the schema within spec.validation.openAPIV3Schema.properties[list]"),
+            (&path("/properties/size"), json!({"x-kubernetes-int-or-string": true, "x-kubernetes-validations": [{"rule": "type(self) == int ? self > 0 : true"}]}), ""),
+            ("/spec/conversion", json!({"strategy": "None", "webhook": {}}), ""),
             (&path("/properties/spec/anyOf"), json!([{"type": "object"}]),
              "spec.validation.openAPIV3Schema.properties[spec].anyOf[0].type: Forbidden: must be empty to be structural"),
             (&path("/properties/list"), json!({"type": "array"}),
@@ -174,5 +185,36 @@ fn check_approval(definition: &Value, expected: &str) {
             "metadata.annotations[api-approved.kubernetes.io]: {expected}"
         )),
         "{text}"
+    );
+}
+
+#[test]
+fn ineffective_formats_and_columns_get_a_warning_once() {
+    let mut new = definition();
+    let version = &mut new["spec"]["versions"][0];
+    version["additionalPrinterColumns"][0]["jsonPath"] = json!(".spec[");
+    version["schema"]["openAPIV3Schema"]["properties"]["n"] =
+        json!({"type": "integer", "format": "uint8"});
+    assert_eq!(KIND.validate(&created(&KIND, &new), None), []);
+    let warnings = KIND.warnings(&new, Some(&definition()));
+    assert_eq!(warnings[0], "unrecognized format \"uint8\"");
+    assert!(warnings[1].starts_with("the column \"Spec\" will be empty"));
+    let mut newer = new.clone();
+    newer["spec"]["names"]["shortNames"] = json!(["cron"]);
+    assert_eq!(KIND.warnings(&newer, Some(&new)), [""; 0]);
+}
+
+#[test]
+fn row_shows_scope_and_versions() {
+    let row = KIND.row(&created(&KIND, &definition()), 0);
+    assert_eq!(row[1..3], ["Namespaced", "v1(storage)"]);
+    assert_eq!(
+        row[4..],
+        [
+            json!("stable.example.com"),
+            json!("CronTab"),
+            json!("ct"),
+            json!(false)
+        ]
     );
 }

@@ -7,7 +7,7 @@ use kontiki_apimachinery::meta::Meta;
 use kontiki_scheme::custom::naming::{APPROVAL_ANNOTATION, Approval, approval, is_protected};
 use serde_json::Value;
 
-use super::{conversion, names, text, versions, versions_of};
+use super::{conversion, is_established, names, text, versions, versions_of};
 
 const IMMUTABLE: &str = "field is immutable";
 const APPROVAL_PAGE: &str = "https://github.com/kubernetes/enhancements/pull/1111";
@@ -17,7 +17,10 @@ pub(super) fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     if old.is_none() {
         errors.extend(names::validate_object_name(new));
     }
-    errors.extend(validate_spec(new, old));
+    // A stored definition must be able to lose its finalizers, even if the rules have become stricter.
+    if old.is_none_or(|old| old["spec"] != new["spec"]) {
+        errors.extend(validate_spec(new, old));
+    }
     if let Some(old) = old {
         errors.extend(validate_immutable_fields(new, old));
     }
@@ -54,11 +57,7 @@ fn validate_spec(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
 }
 
 fn validate_immutable_fields(new: &Value, old: &Value) -> Vec<FieldError> {
-    let conditions = old["status"]["conditions"].as_array();
-    let is_established = conditions
-        .into_iter()
-        .flatten()
-        .any(|condition| condition["type"] == "Established" && condition["status"] == "True");
+    let is_established = is_established(old);
     // The group and plural form the storage key and never change. Scope and kind are fixed once objects can exist.
     let fields = [
         ("/spec/scope", is_established),

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
 use kontiki_apimachinery::names::dns1035_label;
-use kontiki_scheme::custom::json_path::JsonPath;
-use kontiki_scheme::custom::structural_validation;
+use kontiki_scheme::custom::field_path;
+use kontiki_scheme::custom::structural::Structural;
 use kontiki_scheme::custom::structural_validation::{distinct_versions, schemas};
 use serde_json::Value;
 
+use super::defaults::DefaultsBudget;
 use super::{bounds, joined_error, schema, text, versions_of};
 
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
@@ -40,7 +41,7 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
     for (idx, version) in versions_of(definition).iter().enumerate() {
         if !version["schema"]["openAPIV3Schema"].is_object() {
             let path = format!("spec.versions[{idx}].schema.openAPIV3Schema");
-            errors.push(FieldError::required(path, "schemas are required"));
+            errors.push(FieldError::required(path, ""));
         }
     }
     for (base_path, version) in distinct_versions(definition, "subresources", "subresources") {
@@ -72,7 +73,7 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
         .flat_map(schemas)
         .map(|(_, open_api_schema)| open_api_schema)
         .collect();
-    let mut defaults = schema::DefaultsBudget::new();
+    let mut defaults = DefaultsBudget::new();
     for (base_path, version) in distinct_versions(definition, "schema", "validation") {
         let Some(open_api_schema) = version["schema"].get("openAPIV3Schema") else {
             continue;
@@ -86,14 +87,18 @@ pub(super) fn validate(definition: &Value, old: Option<&Value>) -> Vec<FieldErro
             errors.push(error);
             continue;
         }
-        let has_status = version["subresources"]["status"].is_object();
+        let has_status = |version: &Value| version["subresources"]["status"].is_object();
+        let has_status = if base_path.starts_with("spec.validation") {
+            versions_of(definition).iter().any(has_status)
+        } else {
+            has_status(version)
+        };
         errors.extend(schema::validate(
             &base_path,
             open_api_schema,
             has_status,
             &mut defaults,
         ));
-        errors.extend(structural_validation::validate(&base_path, open_api_schema));
     }
     errors
 }
@@ -111,6 +116,15 @@ fn validate_names_and_storage(definition: &Value) -> Vec<FieldError> {
         ));
         errors.extend(validate_deprecation_warning(&path, version));
         names.push(name);
+    }
+    // Upstream's internal version repeats the first name in a field of its own.
+    if let Some(first) = names.first().filter(|name| !name.is_empty()) {
+        errors.extend(joined_error(
+            "spec.version".to_owned(),
+            first,
+            &dns1035_label(first),
+            "",
+        ));
     }
     let versions_value = &definition["spec"]["versions"];
     let name_count = names.len();
@@ -154,19 +168,10 @@ fn validate_deprecation_warning(path: &str, version: &Value) -> Option<FieldErro
     ))
 }
 
-/// Validates a JSONPath in dot notation.
+/// Upstream only checks the first character. A column whose path does not parse gets a warning.
 fn validate_simple_path(path: String, value: &str) -> Option<FieldError> {
-    match value {
-        "" => Some(FieldError::invalid(path, value, "must not be empty")),
-        value if !value.starts_with('.') => {
-            let detail = "must be a simple json path starting with .";
-            Some(FieldError::invalid(path, value, detail))
-        }
-        value => {
-            let error = JsonPath::parse(value).err()?;
-            Some(FieldError::invalid(path, value, error.to_string()))
-        }
-    }
+    let detail = "must be a simple json path starting with .";
+    (!value.starts_with('.')).then(|| FieldError::invalid(path, value, detail))
 }
 
 fn validate_scale(base_path: &str, scale: &Value) -> Vec<FieldError> {
@@ -186,10 +191,6 @@ fn validate_scale(base_path: &str, scale: &Value) -> Vec<FieldError> {
             "" => {}
             value => match validate_simple_path(path.clone(), value) {
                 Some(error) => errors.push(error),
-                None if value.contains('[') || value.ends_with('.') => {
-                    let detail = "must be a json path in the dot notation";
-                    errors.push(FieldError::invalid(path, value, detail));
-                }
                 None if !value.starts_with(prefix)
                     && (field != "labelSelectorPath" || !value.starts_with(".spec.")) =>
                 {
@@ -233,7 +234,8 @@ fn validate_printer_column(path: &str, column: &Value) -> Vec<FieldError> {
         let field = format!("{path}.format");
         errors.push(FieldError::invalid(field, format, detail));
     }
-    let field_path = format!("{path}.jsonPath");
+    // This is the name of the field in upstream's internal version.
+    let field_path = format!("{path}.JSONPath");
     match text(column, "jsonPath") {
         "" => errors.push(FieldError::required(field_path, "")),
         value => errors.extend(validate_simple_path(field_path, value)),
@@ -254,6 +256,14 @@ fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldErro
         ));
     }
     let schema = &version["schema"]["openAPIV3Schema"];
+    if fields.is_empty() {
+        return errors;
+    }
+    if !schema.is_object() {
+        let detail = "may only be set when validations.schema is included";
+        return vec![FieldError::invalid(base_path, "", detail)];
+    }
+    let schema = &Structural::from_json(schema);
     let mut seen: Vec<&str> = Vec::new();
     for (idx, field) in fields.iter().enumerate().take(MAX_SELECTABLE + 1) {
         let (path, value) = (
@@ -264,33 +274,29 @@ fn validate_selectable_fields(base_path: &str, version: &Value) -> Vec<FieldErro
             errors.push(FieldError::required(path, ""));
             continue;
         }
+        let field = match field_path::resolve(schema, value, false) {
+            Ok(field) => field,
+            Err(error) => {
+                errors.push(FieldError::invalid(
+                    path,
+                    value,
+                    format!("is an invalid path: {error}"),
+                ));
+                continue;
+            }
+        };
+        if field.path.split('.').next() == Some("metadata") {
+            let detail = "must not point to fields in metadata";
+            errors.push(FieldError::invalid(&path, value, detail));
+        }
+        if !matches!(field.kind, "string" | "integer" | "boolean") {
+            let detail = "must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.";
+            errors.push(FieldError::invalid(&path, value, detail));
+        }
         if seen.contains(&value) {
-            errors.push(FieldError::duplicate(path.clone(), value));
+            errors.push(FieldError::duplicate(path, value));
         }
         seen.push(value);
-        if let Err(detail) = check_selectable_path(schema, value) {
-            errors.push(FieldError::invalid(path, value, detail));
-        }
     }
     errors
-}
-
-/// A selectable field must be a scalar that the schema declares, outside of lists and maps.
-fn check_selectable_path(schema: &Value, path: &str) -> Result<(), String> {
-    if let Some(error) = validate_simple_path(String::new(), path) {
-        return Err(format!("is an invalid path: {}", error.detail));
-    }
-    if path.starts_with(".metadata") {
-        return Err("must not point to fields in metadata".to_owned());
-    }
-    let mut field = schema;
-    for step in path.split('.').skip(1) {
-        field = field["properties"].get(step).ok_or_else(|| {
-            format!("is an invalid path: does not refer to a valid field: no schema for {step:?}")
-        })?;
-    }
-    match text(field, "type") {
-        "string" | "integer" | "boolean" => Ok(()),
-        _ => Err("must point to a field of type string, boolean or integer. Enum string fields and strings with formats are allowed.".to_owned()),
-    }
 }

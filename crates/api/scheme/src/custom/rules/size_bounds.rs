@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_cel::{ChildBounds, SizeBounds, escape_property};
 
+use super::types::{METADATA_FIELDS, declares_meta};
 use crate::custom::structural::{META_FIELDS, Structural};
 
 /// The maximum request size that upstream's estimates assume.
@@ -51,7 +52,8 @@ fn leaf(max: u64, min_bytes: u64) -> Measurement {
 
 fn measure(schema: &Structural, is_resource: bool) -> Measurement {
     if schema.is_int_or_string {
-        return leaf(REQUEST_BYTES - EMPTY_BYTES, 1);
+        let max = max_string_bytes(schema).unwrap_or(REQUEST_BYTES - EMPTY_BYTES);
+        return leaf(max, 1);
     }
     match &*schema.kind {
         "array" => {
@@ -96,10 +98,12 @@ fn object(schema: &Structural, is_resource: bool) -> Measurement {
         .iter()
         .flat_map(|values| &values.required)
         .collect();
+    let adds_meta = is_resource && !declares_meta(schema);
     let mut min_bytes = EMPTY_BYTES;
     let mut fields = BTreeMap::new();
     for (name, child) in &schema.properties {
-        if is_resource && META_FIELDS.contains(&&**name) {
+        let is_untyped = child.kind.is_empty() && !child.is_int_or_string;
+        if is_untyped || adds_meta && META_FIELDS.contains(&&**name) {
             continue;
         }
         let field = measure(child, child.is_embedded);
@@ -109,9 +113,15 @@ fn object(schema: &Structural, is_resource: bool) -> Measurement {
         }
         fields.extend(escape_property(name).map(|name| (name, field.extent)));
     }
-    if is_resource {
+    if adds_meta {
+        for name in required
+            .iter()
+            .filter(|name| META_FIELDS.contains(&&****name))
+        {
+            min_bytes += name.len() as u64 + EMPTY_BYTES + 4;
+        }
         let any = || leaf(REQUEST_BYTES - EMPTY_BYTES, EMPTY_BYTES).extent;
-        let metadata = ["name", "generateName"].map(|name| (name.to_owned(), any()));
+        let metadata = METADATA_FIELDS.map(|name| (name.to_owned(), any()));
         let metadata = ChildBounds::Fields(metadata.into());
         fields.insert("apiVersion".to_owned(), any());
         fields.insert("kind".to_owned(), any());
@@ -121,6 +131,11 @@ fn object(schema: &Structural, is_resource: bool) -> Measurement {
         min_bytes,
         ..container(0, ChildBounds::Fields(fields))
     }
+}
+
+/// `maxLength` counts characters, which take up to four bytes each.
+fn max_string_bytes(schema: &Structural) -> Option<u64> {
+    Some(schema.validation.as_ref()?.max_length?.saturating_mul(4))
 }
 
 fn text(schema: &Structural) -> Measurement {
@@ -139,8 +154,7 @@ fn text(schema: &Structural) -> Measurement {
                 .filter_map(|choice| choice.as_str())
                 .map(|choice| choice.len() as u64)
                 .max();
-            // `maxLength` counts characters, which take up to four bytes each.
-            let max = max.map(|max| max.saturating_mul(4)).or(longest);
+            let max = max_string_bytes(schema).or(longest);
             leaf(max.unwrap_or(any), EMPTY_BYTES)
         }
     }
