@@ -146,6 +146,8 @@ known_resources! {
     SECRETS = "secrets";
     SERVICE_ACCOUNTS = "serviceaccounts";
     SERVICES = "services";
+    MUTATING_ADMISSION_POLICIES = "mutatingadmissionpolicies.admissionregistration.k8s.io";
+    MUTATING_ADMISSION_POLICY_BINDINGS = "mutatingadmissionpolicybindings.admissionregistration.k8s.io";
     MUTATING_WEBHOOK_CONFIGURATIONS = "mutatingwebhookconfigurations.admissionregistration.k8s.io";
     VALIDATING_ADMISSION_POLICIES = "validatingadmissionpolicies.admissionregistration.k8s.io";
     VALIDATING_ADMISSION_POLICY_BINDINGS = "validatingadmissionpolicybindings.admissionregistration.k8s.io";
