@@ -1,6 +1,8 @@
 //! Kinds of the API group `admissionregistration.k8s.io`.
 
 pub(crate) mod common;
+pub mod mutating_admission_policy;
+pub mod mutating_admission_policy_binding;
 pub mod mutating_webhook_configuration;
 pub mod validating_admission_policy;
 pub mod validating_admission_policy_binding;

@@ -35,6 +35,7 @@ pub(crate) mod namespace_locks;
 mod pod_security;
 mod pod_topology_labels;
 mod policies;
+mod reinvocation;
 mod resource_quota;
 mod review;
 mod route_warnings;
@@ -88,7 +89,7 @@ pub(crate) struct Effects {
     pub(crate) may_wait: bool,
     /// That lock, held until the write is committed.
     pub(crate) quota_lock: Option<namespace_locks::NamespaceGuard>,
-    reinvocation: webhooks::Reinvocation,
+    reinvocation: reinvocation::Rounds,
 }
 
 impl Effects {

@@ -5,14 +5,13 @@ mod type_check;
 mod validate;
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
-use kontiki_apimachinery::json::{default_if_null, ensure_object, object_mut, text};
 use kontiki_apimachinery::meta::StatusMetadata;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use kontiki_scheme::table;
 use serde_json::Value;
 pub use type_check::expression_warnings;
 
-use crate::admissionregistration::common::defaults;
+use crate::admissionregistration::common::{params, policy};
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "validatingadmissionpolicy",
@@ -35,11 +34,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     has_generation: true,
     unconditional_update: false,
     hooks: Hooks {
-        default: |policy| {
-            let spec = ensure_object(object_mut(policy), "spec");
-            default_if_null(spec, "failurePolicy", "Fail");
-            defaults::default_match_resources(spec, "matchConstraints");
-        },
+        default: policy::default_policy,
         validate: validate::validate,
         validate_status: validate::validate_status,
         row,
@@ -49,12 +44,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
 });
 
 fn row(policy: &Value, _: u64) -> Vec<Value> {
-    let param = match policy.pointer("/spec/paramKind") {
-        None | Some(Value::Null) => "<unset>".to_owned(),
-        Some(param) => format!("{}/{}", text(param, "/apiVersion"), text(param, "/kind")),
-    };
     vec![
         table::count(policy, "/spec/validations").into(),
-        param.into(),
+        params::kind_cell(policy),
     ]
 }

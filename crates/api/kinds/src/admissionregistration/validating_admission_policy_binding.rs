@@ -3,44 +3,41 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::{
-    ParamRef, ValidatingAdmissionPolicyBinding, ValidatingAdmissionPolicyBindingSpec,
+    ValidatingAdmissionPolicyBinding, ValidatingAdmissionPolicyBindingSpec,
 };
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path};
-use kontiki_apimachinery::json::{child_mut, decode, object_mut, text};
-use kontiki_apimachinery::{label_selector, names};
+use kontiki_apimachinery::field_path::Errors;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
 
-use crate::admissionregistration::common::{defaults, resources};
+use crate::admissionregistration::common::{params, policy};
 use crate::validation::{SPEC, decode_new, invalid_row};
 
 const ACTIONS: &[&str] = &["Audit", "Deny", "Warn"];
+
+/// Shared with MutatingAdmissionPolicyBinding.
+pub(super) const COLUMNS: &[Column] = &[
+    Column::NAME,
+    Column::text(
+        "PolicyName",
+        "PolicyName indicates the policy definition which the policy binding binded to",
+    ),
+    Column::text(
+        "ParamRef",
+        "ParamRef indicates the param resource which sets the configration param",
+    ),
+    Column::AGE,
+];
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     singular: "validatingadmissionpolicybinding",
     categories: &["api-extensions"],
     namespaced: false,
-    columns: &[
-        Column::NAME,
-        Column::text(
-            "PolicyName",
-            "PolicyName indicates the policy definition which the policy binding binded to",
-        ),
-        Column::text(
-            "ParamRef",
-            "ParamRef indicates the param resource which sets the configration param",
-        ),
-        Column::AGE,
-    ],
+    columns: COLUMNS,
     has_generation: true,
     unconditional_update: false,
     hooks: Hooks {
-        default: |binding| {
-            if let Some(spec) = child_mut(object_mut(binding), "spec") {
-                defaults::default_match_resources(spec, "matchResources");
-            }
-        },
+        default: policy::default_binding,
         validate,
         row,
         ..Hooks::NONE
@@ -55,37 +52,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    let (policy, policy_path) = (spec.policy_name.as_str(), SPEC.child("policyName"));
-    errors.check_required(policy_path, policy, names::dns1123_subdomain);
-    if let Some(value) = &spec.param_ref {
-        validate_param_ref(&mut errors, &SPEC.child("paramRef"), value);
-    }
-    let matched = new.pointer("/spec/matchResources");
-    if let Some(value) = matched.filter(|value| !value.is_null()) {
-        resources::validate(&mut errors, &SPEC.child("matchResources"), value);
-    }
+    policy::validate_binding(&mut errors, new, spec.param_ref.as_ref());
     validate_actions(&mut errors, &spec.validation_actions);
     errors.0
-}
-
-fn validate_param_ref(errors: &mut Errors, path: &Path<'_>, param: &ParamRef) {
-    const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let name = param.name.or_empty();
-    let (has_name, has_selector) = (!name.is_empty(), param.selector.is_some());
-    errors.invalid_each(path.child("name"), name, names::path_segment(name, false));
-    if has_name && has_selector {
-        errors.forbidden(path.child("name"), EXCLUSIVE);
-    }
-    label_selector::validate(errors, &path.child("selector"), param.selector.as_ref());
-    if has_name && has_selector {
-        errors.forbidden(path.child("selector"), EXCLUSIVE);
-    }
-    if !has_name && !has_selector {
-        errors.required(*path, "one of name or selector must be specified");
-    }
-    let path = path.child("parameterNotFoundAction");
-    let supported = &["Deny", "Allow"];
-    errors.one_of(path, param.parameter_not_found_action.or_empty(), supported);
 }
 
 fn validate_actions(errors: &mut Errors, actions: &[String]) {
@@ -109,22 +78,7 @@ fn validate_actions(errors: &mut Errors, actions: &[String]) {
 }
 
 fn row(binding: &Value, _: u64) -> Vec<Value> {
-    let Ok(param) = decode::<Option<ParamRef>>(binding.pointer("/spec/paramRef")) else {
-        return invalid_row(&KIND);
-    };
-    let shown = param.map_or_else(
-        || "<unset>".to_owned(),
-        |param| match (param.namespace.or_empty(), param.name.or_empty()) {
-            (_, "") => match param.selector {
-                Some(selector) => label_selector::format(Some(&selector)),
-                None => "<unset>".to_owned(),
-            },
-            // It is unknown here whether the parameter is namespaced.
-            ("", name) => format!("*/{name}"),
-            (namespace, name) => format!("{namespace}/{name}"),
-        },
-    );
-    vec![text(binding, "/spec/policyName").into(), shown.into()]
+    params::binding_row(binding).unwrap_or_else(|| invalid_row(&KIND))
 }
 
 #[cfg(test)]

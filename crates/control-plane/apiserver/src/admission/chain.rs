@@ -17,6 +17,7 @@ use crate::server::ApiServer;
 static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("TraceContext", &trace_context::TraceContext),
     ("RouteWarnings", &route_warnings::RouteWarnings),
+    ("PolicyParamAccess", &policies::ParamAccess),
     ("LimitRanger", &limit_ranger::LimitRanger),
     ("ServiceAccount", &service_account::ServiceAccount),
     ("PodSecurity", &pod_security::PodSecurity),
@@ -32,6 +33,7 @@ static PLUGINS: &[(&str, &dyn Plugin)] = &[
         &external_ips::DenyServiceExternalIps,
     ),
     ("PodTopologyLabels", &pod_topology_labels::PodTopologyLabels),
+    ("MutatingAdmissionPolicy", &policies::MutatingPolicies),
     ("MutatingAdmissionWebhook", &webhooks::Mutating),
     ("ValidatingAdmissionPolicy", &policies::Policies),
     ("ValidatingAdmissionWebhook", &webhooks::Validating),

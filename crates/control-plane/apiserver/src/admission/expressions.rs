@@ -25,7 +25,7 @@ pub(super) struct Conditions(Vec<Condition>);
 
 #[derive(Debug)]
 struct Condition {
-    name: String,
+    source: String,
     /// The compiled expression, or its compilation error.
     program: Result<Program, String>,
 }
@@ -38,7 +38,7 @@ impl Conditions {
             let source = condition["expression"].as_str().unwrap_or_default();
             let program = kontiki_cel::admission::compile_condition(source, environment);
             Condition {
-                name: condition["name"].as_str().unwrap_or_default().to_owned(),
+                source: source.to_owned(),
                 program: program.map_err(|error| format!("compilation error: {error}")),
             }
         });
@@ -57,7 +57,7 @@ impl Conditions {
             match condition.evaluate(variables, &mut budget) {
                 Ok(true) => {}
                 Ok(false) => return Ok(false),
-                Err(error) => errors.push(format!("{}: {error}", condition.name)),
+                Err(error) => errors.push(error),
             }
         }
         match errors.as_slice() {
@@ -75,7 +75,8 @@ impl Condition {
     ) -> Result<bool, String> {
         let program = self.program.as_ref().map_err(Clone::clone)?;
         let evaluated = evaluate_limited(budget, |part| program.evaluate_bool(variables, part));
-        evaluated.map_err(|error| error.to_string())
+        evaluated
+            .map_err(|error| format!("expression '{}' resulted in error: {error}", self.source))
     }
 }
 

@@ -4,7 +4,8 @@
 //! scope, the parameters, and the action on failure: deny, warn or audit. Policies and bindings are compiled once per revision,
 //! and expressions are evaluated within upstream's cost budget.
 //!
-//! Type checking against the matched kinds is done by a controller, which reports in the policy's status.
+//! Type checking against the matched kinds is done by a controller, which reports in the policy's status. `mutating` has
+//! MutatingAdmissionPolicy, which shares bindings, parameters and the compiled form of policies with this plugin.
 
 use std::sync::Arc;
 
@@ -16,6 +17,8 @@ use kontiki_base::status::{Cause, Reason, Status};
 use kontiki_cel::admission;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::Object;
+pub(super) use mutating::MutatingPolicies;
+pub(super) use param_access::ParamAccess;
 use policy::Policy;
 use serde_json::{Value, json};
 
@@ -28,6 +31,8 @@ use crate::request::Target;
 
 mod binding;
 mod decision;
+mod mutating;
+mod param_access;
 mod params;
 mod policy;
 #[cfg(test)]

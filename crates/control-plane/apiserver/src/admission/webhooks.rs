@@ -23,12 +23,9 @@ use super::{Effects, Operation, Plugin, Request, matching};
 mod call;
 mod configuration;
 mod patch;
-mod reinvocation;
 mod response;
 #[cfg(test)]
 mod tests;
-
-pub(super) use reinvocation::Reinvocation;
 
 /// Validating webhooks that one request calls simultaneously. Each call holds copies of the object.
 const CONCURRENT_CALLS: usize = 64;
@@ -90,14 +87,14 @@ async fn mutate(
     object: &mut Option<Value>,
     effects: &mut Effects,
 ) -> Result<(), Status> {
-    effects.reinvocation.enter(object.as_ref());
+    effects.reinvocation.webhooks.enter(object.as_ref());
     for configuration in configurations(request, resources::MUTATING_WEBHOOK_CONFIGURATIONS) {
         for (i, hook) in configuration.hooks.iter().enumerate() {
             let uid = format!("{}/{}/{i}", configuration.name, hook.name);
             let Some(kind) = hook.matched(request, object.as_ref())? else {
                 continue;
             };
-            if !effects.reinvocation.is_due(&uid) {
+            if !effects.reinvocation.webhooks.is_due(&uid) {
                 continue;
             }
             let called = hook.call(request, &kind, object.as_ref()).await;
@@ -107,10 +104,11 @@ async fn mutate(
             };
             effects
                 .reinvocation
+                .webhooks
                 .called(uid, hook.reinvoke_if_needed, changed);
         }
     }
-    effects.reinvocation.leave(object.as_ref());
+    effects.reinvocation.webhooks.leave(object.as_ref());
     Ok(())
 }
 

@@ -14,8 +14,9 @@ pub fn validate(
     errors: &mut Errors,
     path: &Path<'_>,
     conditions: &[MatchCondition],
-    environment: &Environment,
+    environment: Environment,
 ) {
+    let environment = &admission::for_new_expressions(environment);
     if conditions.len() > MAX_CONDITIONS {
         errors.too_many(*path, conditions.len(), MAX_CONDITIONS);
     }

@@ -87,8 +87,7 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     };
     for (i, (webhook, raw)) in webhooks.iter().zip(raw).enumerate() {
         let path = path.index(i);
-        let raw_rules = list(raw, "/rules");
-        validate_webhook(&mut errors, &path, webhook, raw_rules, &enforced);
+        validate_webhook(&mut errors, &path, webhook, raw, &enforced);
         let versions_path = path.child("admissionReviewVersions");
         validate_review_versions(&mut errors, &versions_path, webhook, enforced.versions);
         let name = webhook.name.as_str();
@@ -103,11 +102,11 @@ fn validate_webhook(
     errors: &mut Errors,
     path: &Path<'_>,
     webhook: &MutatingWebhook,
-    raw_rules: &[Value],
+    raw: &Value,
     enforced: &EnforcedChecks,
 ) {
     validate_fully_qualified_name(errors, path.child("name"), &webhook.name);
-    rules::validate(errors, &path.child("rules"), raw_rules);
+    rules::validate(errors, &path.child("rules"), list(raw, "/rules"));
     errors.one_of_if_set(
         path.child("failurePolicy"),
         webhook.failure_policy.as_deref(),
@@ -118,7 +117,12 @@ fn validate_webhook(
         webhook.match_policy.as_deref(),
         MATCH_POLICIES,
     );
-    validate_side_effects(errors, path.child("sideEffects"), webhook, enforced);
+    validate_side_effects(
+        errors,
+        path.child("sideEffects"),
+        raw["sideEffects"].as_str(),
+        enforced,
+    );
     if let Some(seconds) = webhook.timeout_seconds
         && !(1..=30).contains(&seconds)
     {
@@ -144,7 +148,7 @@ fn validate_webhook(
             errors,
             &path.child("matchConditions"),
             conditions,
-            &environment,
+            environment,
         );
     }
 }
@@ -152,7 +156,7 @@ fn validate_webhook(
 fn validate_side_effects(
     errors: &mut Errors,
     path: Path<'_>,
-    webhook: &MutatingWebhook,
+    side_effects: Option<&str>,
     enforced: &EnforcedChecks,
 ) {
     let allowed = if enforced.validate_side_effects {
@@ -160,10 +164,10 @@ fn validate_side_effects(
     } else {
         SIDE_EFFECTS
     };
-    if webhook.side_effects.is_empty() {
-        errors.required(path, format!("must specify one of {}", allowed.join(", ")));
-    } else {
-        errors.one_of_if_set(path, Some(&webhook.side_effects), allowed);
+    match side_effects {
+        None => errors.required(path, format!("must specify one of {}", allowed.join(", "))),
+        Some(other) if !allowed.contains(&other) => errors.not_supported(path, other, allowed),
+        Some(_) => {}
     }
 }
 

@@ -3,49 +3,23 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::admissionregistration::v1::{
-    AuditAnnotation, ParamKind, ValidatingAdmissionPolicySpec, Validation, Variable,
+    AuditAnnotation, ValidatingAdmissionPolicySpec, Validation,
 };
+use kontiki_apimachinery::conditions;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, Path, to_value};
-use kontiki_apimachinery::json::{list, semantic_eq, text};
+use kontiki_apimachinery::json::{list, text};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_apimachinery::names::validate_label_key;
-use kontiki_apimachinery::{conditions, names};
-use kontiki_cel::admission;
 use serde_json::Value;
 
 use super::expressions;
-use crate::admissionregistration::common::webhooks::FAILURE_POLICIES;
-use crate::admissionregistration::common::{match_conditions, resources};
+use crate::admissionregistration::common::policy::{Shared, validate_policy};
 use crate::validation::{SPEC, decode_new};
 
 const MAX_AUDIT_ANNOTATIONS: usize = 20;
 const MAX_VALUE_EXPRESSION_BYTES: usize = 5 * 1024;
 const REASONS: &[&str] = &["Forbidden", "Invalid", "RequestEntityTooLarge"];
-/// Reserved words of CEL.
-const RESERVED: &[&str] = &[
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "false",
-    "for",
-    "function",
-    "if",
-    "import",
-    "in",
-    "let",
-    "loop",
-    "namespace",
-    "null",
-    "package",
-    "return",
-    "true",
-    "var",
-    "void",
-    "while",
-];
 
 pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
@@ -53,46 +27,15 @@ pub fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     else {
         return errors.0;
     };
-    let policy_path = SPEC.child("failurePolicy");
-    match spec.failure_policy.as_deref() {
-        None => errors.required(policy_path, ""),
-        policy => errors.one_of_if_set(policy_path, policy, FAILURE_POLICIES),
-    }
-    if let Some(kind) = &spec.param_kind {
-        validate_param_kind(&mut errors, &SPEC.child("paramKind"), kind);
-    }
-    let constraints_path = SPEC.child("matchConstraints");
-    match new
-        .pointer("/spec/matchConstraints")
-        .filter(|item| !item.is_null())
-    {
-        None => errors.required(constraints_path, ""),
-        Some(item) => {
-            resources::validate(&mut errors, &constraints_path, item);
-            if list(item, "/resourceRules").is_empty() {
-                errors.required(constraints_path.child("resourceRules"), "");
-            }
-        }
-    }
-    let conditions_changed = old.is_none_or(|old| {
-        let part = |policy: &Value, field: &str| policy["spec"][field].clone();
-        ["paramKind", "matchConditions"]
-            .iter()
-            .any(|field| !semantic_eq(&part(new, field), &part(old, field)))
-    });
-    if conditions_changed {
-        let path = SPEC.child("matchConditions");
-        let environment = admission::policy_conditions_env(spec.param_kind.is_some());
-        let conditions = spec.match_conditions.or_empty();
-        match_conditions::validate(&mut errors, &path, conditions, &environment);
-    }
-    for (path, item) in SPEC.child("variables").items(spec.variables.or_empty()) {
-        validate_variable(&mut errors, &path, item);
-    }
+    let shared = Shared {
+        param_kind: spec.param_kind.as_ref(),
+        conditions: spec.match_conditions.or_empty(),
+        variables: spec.variables.or_empty(),
+    };
+    let environment = validate_policy(&mut errors, new, old, &shared);
     validate_validations_and_audit_annotations(&mut errors, Meta::new(new).name(), &spec);
-    // An update that leaves the spec alone must not fail on expressions that were accepted earlier.
-    if old.is_none_or(|old| !semantic_eq(&old["spec"], &new["spec"])) {
-        expressions::validate(&mut errors, &spec);
+    if let Some(environment) = environment {
+        expressions::validate(&mut errors, &spec, &environment);
     }
     errors.0
 }
@@ -114,75 +57,6 @@ pub fn validate_status(new: &Value, _: &Value) -> Vec<FieldError> {
     let path = Path::root("status.conditions");
     conditions::validate(&mut errors, &path, new, "/status/conditions");
     errors.0
-}
-
-fn validate_param_kind(errors: &mut Errors, path: &Path<'_>, param: &ParamKind) {
-    let version_path = path.child("apiVersion");
-    let api_version = param.api_version.or_empty();
-    let parts: Vec<&str> = api_version.split('/').collect();
-    match parts.as_slice() {
-        [""] => errors.required(version_path, ""),
-        ["", ""] => errors.invalid(version_path, api_version, "version must be specified"),
-        [version] => validate_group_version(errors, version_path, api_version, "", version),
-        [group, version] => {
-            validate_group_version(errors, version_path, api_version, group, version)
-        }
-        _ => {
-            let detail = format!("unexpected GroupVersion string: {api_version}");
-            errors.invalid(version_path, api_version, detail);
-        }
-    }
-    let kind = param.kind.or_empty();
-    let messages = names::dns1035_label(&kind.to_lowercase());
-    if kind.is_empty() {
-        errors.required(path.child("kind"), "");
-    } else if !messages.is_empty() {
-        let detail = format!(
-            "may have mixed case, but should otherwise match: {}",
-            messages.join(",")
-        );
-        errors.invalid(path.child("kind"), kind, detail);
-    }
-}
-
-fn validate_group_version(
-    errors: &mut Errors,
-    path: Path<'_>,
-    api_version: &str,
-    group: &str,
-    version: &str,
-) {
-    let messages = names::dns1123_subdomain(group);
-    if !group.is_empty() && !messages.is_empty() {
-        errors.invalid(path, group, messages.join(","));
-    }
-    let messages = names::dns1035_label(version);
-    if version.is_empty() {
-        errors.invalid(path, api_version, "version must be specified");
-    } else if !messages.is_empty() {
-        errors.invalid(path, version, messages.join(","));
-    }
-}
-
-fn validate_variable(errors: &mut Errors, path: &Path<'_>, variable: &Variable) {
-    let name = variable.name.as_str();
-    if name.trim().is_empty() {
-        errors.required(path.child("name"), "name is not specified");
-    } else if !is_identifier(name) {
-        let detail = "name is not a valid CEL identifier";
-        errors.invalid(path.child("name"), name, detail);
-    }
-    if variable.expression.trim().is_empty() {
-        errors.required(path.child("expression"), "expression is not specified");
-    }
-}
-
-fn is_identifier(name: &str) -> bool {
-    let word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
-    !name.starts_with(|c: char| c.is_ascii_digit())
-        && !name.is_empty()
-        && name.bytes().all(word)
-        && !RESERVED.contains(&name)
 }
 
 fn validate_validations_and_audit_annotations(
@@ -294,7 +168,7 @@ mod tests {
             ("/spec/matchConditions", json!([{"name": "a", "expression": "true"}, {"name": "a", "expression": "true"}]),
              "spec.matchConditions[1].name: Duplicate value: \"a\""),
             ("/spec/variables", json!([{"name": "for", "expression": "1"}]),
-             "spec.variables[0].name: Invalid value: \"for\": name is not a valid CEL identifier"),
+             "spec.variables[0].name: Invalid value: \"for\": must be a valid CEL identifier"),
             ("/spec/validations", json!([]),
              "spec.validations: Required value: validations or auditAnnotations must contain at least one item"),
             ("/spec/validations/0/expression", json!(" "),

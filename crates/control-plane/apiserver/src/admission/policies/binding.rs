@@ -1,4 +1,4 @@
-//! A ValidatingAdmissionPolicyBinding, parsed once per revision.
+//! The binding of a validating or a mutating policy, parsed once per revision.
 
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -13,7 +13,7 @@ pub(super) struct Binding {
     pub(super) criteria: MatchCriteria,
     /// `paramRef`, or null.
     pub(super) param_ref: Value,
-    /// `validationActions`.
+    /// `validationActions`, which only the binding of a validating policy has.
     pub(super) actions: Value,
     pub(super) denies: bool,
     pub(super) warns: bool,

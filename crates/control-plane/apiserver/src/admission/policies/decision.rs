@@ -29,15 +29,24 @@ pub(super) struct Violation {
 }
 
 impl Policy {
+    /// Adds the policy's own variables and its parameter object to the variables of a request.
+    pub(super) fn bind<'a>(
+        &'a self,
+        variables: Variables<'a>,
+        params: Option<&'a Value>,
+    ) -> Variables<'a> {
+        variables
+            .with("params", params.map_or(Cel::Null, Cel::from_json))
+            .with_lazy(admission::VARIABLES, &self.variables)
+    }
+
     /// Evaluates the policy for one parameter object.
     pub(super) fn decide<'a>(
         &'a self,
         variables: Variables<'a>,
         params: Option<&'a Value>,
     ) -> Decision {
-        let variables = variables
-            .with("params", params.map_or(Cel::Null, Cel::from_json))
-            .with_lazy(admission::VARIABLES, &self.variables);
+        let variables = self.bind(variables, params);
         let mut decision = Decision::default();
         match self.conditions.evaluate_all(&variables) {
             Ok(true) => {}

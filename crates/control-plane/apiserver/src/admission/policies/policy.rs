@@ -1,9 +1,10 @@
-//! A ValidatingAdmissionPolicy, compiled once per revision.
+//! A ValidatingAdmissionPolicy or a MutatingAdmissionPolicy, compiled once per revision.
 
 use kontiki_base::status::Reason;
 use kontiki_cel::admission::{
     compile_condition, policy_conditions_env, policy_env, without_authorizer,
 };
+use kontiki_cel::mutation::PatchType;
 use kontiki_cel::{CompileError, Environment, Program, Type};
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
@@ -22,6 +23,9 @@ pub(super) struct Policy {
     pub(super) variables: Vec<(String, Program)>,
     pub(super) validations: Vec<Validation>,
     pub(super) annotations: Vec<Annotation>,
+    pub(super) mutations: Vec<Mutation>,
+    /// `reinvocationPolicy: IfNeeded`.
+    pub(super) reinvoke_if_needed: bool,
     /// The compilation error, if any.
     pub(super) compile_error: Option<String>,
 }
@@ -32,6 +36,12 @@ pub(super) struct Validation {
     pub(super) message: String,
     pub(super) message_program: Option<Program>,
     pub(super) reason: Reason,
+}
+
+pub(super) struct Mutation {
+    pub(super) patch_type: PatchType,
+    pub(super) expression: String,
+    pub(super) program: Program,
 }
 
 pub(super) struct Annotation {
@@ -61,6 +71,8 @@ impl<'de> Deserialize<'de> for Policy {
             variables: Vec::new(),
             validations: Vec::new(),
             annotations: Vec::new(),
+            mutations: Vec::new(),
+            reinvoke_if_needed: spec["reinvocationPolicy"] == "IfNeeded",
             compile_error: None,
         };
         if let Err(error) = compiled.compile(spec, policy_env(has_params)) {
@@ -99,6 +111,17 @@ impl Policy {
                     &environment,
                     &[Type::String, Type::Null],
                 )?,
+            });
+        }
+        for mutation in items(spec, "mutations") {
+            // Validation rejects other types. For one of them, compiling the missing expression fails.
+            let patch_type =
+                PatchType::from_name(text(mutation, "patchType")).unwrap_or(PatchType::JsonPatch);
+            let expression = text(&mutation[patch_type.field()], "expression");
+            self.mutations.push(Mutation {
+                patch_type,
+                expression: expression.to_owned(),
+                program: patch_type.compile(expression, &environment)?,
             });
         }
         Ok(())
