@@ -7,8 +7,9 @@ use kontiki_base::resources::ResourceId;
 use kontiki_scheme::kind::Kind;
 
 use crate::admissionregistration::{
-    mutating_webhook_configuration, validating_admission_policy,
-    validating_admission_policy_binding, validating_webhook_configuration,
+    mutating_admission_policy, mutating_admission_policy_binding, mutating_webhook_configuration,
+    validating_admission_policy, validating_admission_policy_binding,
+    validating_webhook_configuration,
 };
 use crate::apps::{controller_revision, daemon_set, deployment, replica_set, stateful_set};
 use crate::auth::{
@@ -89,6 +90,8 @@ pub static KINDS: &[&Kind] = &[
     &storage_class::KIND,
     &volume_attachment::KIND,
     &volume_attributes_class::KIND,
+    &mutating_admission_policy::KIND,
+    &mutating_admission_policy_binding::KIND,
     &mutating_webhook_configuration::KIND,
     &validating_admission_policy::KIND,
     &validating_admission_policy_binding::KIND,

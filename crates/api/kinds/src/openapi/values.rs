@@ -11,6 +11,7 @@ static VALUES: &[(&[&str], &[&str])] = &[
         "admissionregistration.v1.ValidatingWebhook.matchPolicy"
     ]),
     (&["Fail", "Ignore"], &[
+        "admissionregistration.v1.MutatingAdmissionPolicySpec.failurePolicy",
         "admissionregistration.v1.MutatingWebhook.failurePolicy",
         "admissionregistration.v1.ValidatingAdmissionPolicySpec.failurePolicy",
         "admissionregistration.v1.ValidatingWebhook.failurePolicy"

@@ -84,7 +84,7 @@ mod tests {
             ("/spec/selectors/0/cel/expression", json!("x".repeat(10_241)),
              "spec.selectors[0].cel.expression: Too long: may not be more than 10240 bytes"),
             ("/spec/selectors/0/cel/expression", json!("'a'"),
-             "spec.selectors[0].cel.expression: Invalid value: \"'a'\": must evaluate to bool"),
+             "spec.selectors[0].cel.expression: Invalid value: \"'a'\": must evaluate to bool but got string"),
             ("/spec/selectors", json!(vec![json!({}); 33]), "spec.selectors: Too many: 33: must have at most 32 items"),
             ("/spec/config/0", json!({}), "spec.config[0].opaque: Required value"),
             ("/spec/config/0/opaque/driver", json!(""), "spec.config[0].opaque.driver: Required value"),
