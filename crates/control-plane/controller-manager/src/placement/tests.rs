@@ -142,6 +142,7 @@ fn shared_claims_are_reserved_together_and_freed_ones_are_not() {
     apply(&mut state, 1, claims.into_iter().map(create).collect());
     let binding = |name: &str, grants: &[(&str, bool)]| {
         let grant = |(claim, is_new): &(&str, bool)| ClaimUpdate {
+            extended: None,
             claim: (*claim).to_owned(),
             allocation: is_new.then(Default::default),
         };
