@@ -6,7 +6,22 @@ import tempfile
 from datetime import datetime, timedelta
 from pathlib import Path
 
-from support import Space, api, change, condition, gone, has, new_condition, open_nodes, raw, same, scenario, shell, until, word
+from support import (
+    Space,
+    api,
+    change,
+    condition,
+    gone,
+    has,
+    new_condition,
+    open_nodes,
+    raw,
+    same,
+    scenario,
+    shell,
+    until,
+    word,
+)
 
 BUNDLES = "/apis/certificates.k8s.io/v1/clustertrustbundles"
 DEFINITIONS = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
