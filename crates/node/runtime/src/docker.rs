@@ -7,6 +7,7 @@
 mod convert;
 mod create;
 mod defaults;
+mod fill;
 mod hijack;
 mod image_mounts;
 mod logs;
@@ -41,7 +42,7 @@ use crate::types::{
     Container, ContainerResources, ContainerSpec, Credentials, Disk, Event, ExecResult, Image,
     Info, LogOptions, Stats, Summary,
 };
-use crate::{Archive, AttachSpec, Error, ExecSpec, Result, Runtime, Size, Streams};
+use crate::{Archive, AttachSpec, Error, ExecSpec, Fill, Result, Runtime, Size, Streams};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Longest wait for the first byte of the response to a load or a save.
@@ -189,6 +190,10 @@ impl Runtime for Docker {
             Ok(client.create_container(Some(options), body).await?.id)
         }
         .boxed()
+    }
+
+    fn fill<'a>(&'a self, fill: &'a Fill) -> BoxFuture<'a, Result<()>> {
+        self.fill_inner(fill).boxed()
     }
 
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {

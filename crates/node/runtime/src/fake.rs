@@ -30,7 +30,9 @@ use crate::types::{
     Container, ContainerResources, ContainerSpec, ContainerState, Credentials, Disk, Event,
     EventKind, ExecResult, Image, Info, LogOptions, Stats, Summary,
 };
-use crate::{Archive, AttachSpec, Error, ExecSpec, Output, Result, Runtime, Size, Streams, labels};
+use crate::{
+    Archive, AttachSpec, Error, ExecSpec, Fill, Output, Result, Runtime, Size, Streams, labels,
+};
 
 /// Decides how long a container runs before it exits, and with which code. `None` means that it does not exit.
 pub type Script = fn(&ContainerSpec) -> Option<(Duration, i32)>;
@@ -360,6 +362,11 @@ impl Runtime for Fake {
 
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>> {
         std::future::ready(self.create_now(spec)).boxed()
+    }
+
+    /// The images of this runtime have no files.
+    fn fill<'a>(&'a self, _: &'a Fill) -> BoxFuture<'a, Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>> {

@@ -3,6 +3,7 @@
 //!
 //! This crate knows containers, images and labels. Pods are the agent's concern.
 
+pub mod compose;
 pub mod docker;
 pub mod fake;
 pub mod images;
@@ -19,7 +20,7 @@ use futures::stream::BoxStream;
 pub use streams::{AttachSpec, ExecSpec, Input, Output, Size, Streams};
 pub use types::{
     Container, ContainerResources, ContainerSpec, ContainerState, Credentials, Device, Disk, Event,
-    EventKind, ExecResult, Image, ImageMount, Info, LogOptions, Mount, Namespace,
+    EventKind, ExecResult, Fill, Image, ImageMount, Info, LogOptions, Mount, Namespace,
     RecursiveReadOnly, Seccomp, Stats, Summary, Throttling,
 };
 
@@ -52,6 +53,8 @@ pub trait Runtime: Send + Sync + 'static {
     fn list(&self, labels: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>>;
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>>;
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>>;
+    /// Copies a directory of an image, with its owner and mode, into a directory of the machine if that is empty.
+    fn fill<'a>(&'a self, fill: &'a Fill) -> BoxFuture<'a, Result<()>>;
     /// Starts a created container; a running one stays as it is.
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;
     /// Changes the resources of a running container.

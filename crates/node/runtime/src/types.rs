@@ -147,6 +147,26 @@ pub struct ContainerSpec {
     /// The targets of the mounts whose files get the container's SELinux label.
     pub relabel: BTreeSet<String>,
     pub sysctls: BTreeMap<String, String>,
+    /// Whether the engine's init process is process 1.
+    pub init: bool,
+    /// Replaces the image's stop signal.
+    pub stop_signal: Option<String>,
+    /// Soft and hard limits, by names such as `nofile`.
+    pub ulimits: BTreeMap<String, (i64, i64)>,
+}
+
+/// A directory to be filled from an image.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fill {
+    /// The name of the container that exists meanwhile.
+    pub container: String,
+    /// The labels of that container.
+    pub labels: BTreeMap<String, String>,
+    pub image: String,
+    /// The path in the image.
+    pub path: String,
+    /// The path on the machine.
+    pub directory: String,
 }
 
 /// The lifecycle state of a container. Times are Unix milliseconds.

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use bollard::models::{
     ContainerCreateBody, ContainerUpdateBody, DeviceMapping, DeviceRequest, HealthConfig,
     HostConfig, HostConfigLogConfig, Mount as DockerMount, MountBindOptions,
-    MountBindOptionsPropagationEnum, MountType,
+    MountBindOptionsPropagationEnum, MountType, ResourcesUlimits,
 };
 use kontiki_base::limits::CONTAINER_LOG_BYTES;
 
@@ -19,6 +19,16 @@ const CPU_PERIOD_US: i64 = 100_000;
 pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
     let mut host_config = host_config(spec);
     defaults.apply(&mut host_config);
+    host_config.init = Some(spec.init);
+    for (name, (soft, hard)) in &spec.ulimits {
+        let limits = host_config.ulimits.get_or_insert_default();
+        limits.retain(|limit| limit.name.as_ref() != Some(name));
+        limits.push(ResourcesUlimits {
+            name: Some(name.clone()),
+            soft: Some(*soft),
+            hard: Some(*hard),
+        });
+    }
     if defaults.has_selinux {
         relabel(spec, &mut host_config);
     }
@@ -33,6 +43,7 @@ pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
         cmd: spec.cmd.clone(),
         image: Some(spec.image.clone()),
         working_dir: spec.working_dir.clone(),
+        stop_signal: spec.stop_signal.clone(),
         labels: Some(to_map(&spec.labels)),
         // The agent executes probes, so the health check of the image is disabled.
         healthcheck: Some(HealthConfig {

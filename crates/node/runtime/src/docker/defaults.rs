@@ -54,8 +54,7 @@ impl Defaults {
     }
 
     pub fn apply(&self, config: &mut HostConfig) {
-        // The container's command is process 1, and its users are the machine's (`hostUsers`).
-        config.init = Some(false);
+        // The container's users are the machine's (`hostUsers`).
         config.userns_mode = Some("host".into());
         config.shm_size = Some(SHM_BYTES);
         // As with containerd, only unprivileged containers get a cgroup namespace, and only with cgroup v2.

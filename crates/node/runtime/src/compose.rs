@@ -1,0 +1,87 @@
+//! What a Compose project asks of Docker and the Kubernetes API has no field for. `kontiki compose` writes these types as JSON
+//! into annotations, and agents read them.
+//!
+//! Anybody who can create a pod can set its annotation, and Pod Security does not look at it. So no option gives access to
+//! anything that the pod's spec does not name. Unknown options are errors, so that no agent ignores those of a later version.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+/// The annotation of a pod that holds its [`PodOptions`].
+pub const POD_ANNOTATION: &str = "kontiki.io/compose-options";
+/// The annotation of a headless Service that holds its [`Networks`].
+pub const NETWORKS_ANNOTATION: &str = "kontiki.io/compose-networks";
+/// Stands for the node's address in [`PodOptions::hosts`].
+pub const HOST_GATEWAY: &str = "host-gateway";
+/// The limits that a container may set. Others, such as `rtprio`, would let it starve its node.
+pub const ULIMITS: [&str; 5] = ["core", "memlock", "nofile", "nproc", "stack"];
+
+/// The names by which the services of Compose projects know one of them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Networks {
+    /// The service's names on each network that it is attached to, in lower case.
+    pub names: BTreeMap<String, BTreeSet<String>>,
+    /// Names that only this service can resolve, and the names that they stand for.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub links: BTreeMap<String, String>,
+}
+
+/// The options of a pod. A pod that has any, even empty ones, gets no variables that describe Services.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct PodOptions {
+    /// The pod's own Service, whose [`Networks`] decide what short names resolve to.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub service: Option<String>,
+    /// A host name that `spec.hostname` does not allow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
+    /// Names of the pod's own address in `/etc/hosts`. They resolve before the cluster has learned that address.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub own_names: BTreeSet<String>,
+    /// Entries of `/etc/hosts` that `spec.hostAliases` does not allow: a name, and an address or [`HOST_GATEWAY`].
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hosts: Vec<(String, String)>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub containers: BTreeMap<String, ContainerOptions>,
+}
+
+/// The options of one container of a pod.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct ContainerOptions {
+    /// Replaces the image's `USER`. Like that, it may contain names, and the security context takes precedence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    /// Supplementary groups, by their names in the image.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    /// Whether the engine's init process is process 1.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub init: bool,
+    /// Whether the image's command runs without its entry point.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub no_entrypoint: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stop_signal: Option<String>,
+    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub ulimits: BTreeMap<String, (i64, i64)>,
+    /// The paths of mounts whose volumes, while they are empty, get the files that the image has there.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub fill: Vec<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub devices: Vec<HostDevice>,
+}
+
+/// A device of the node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct HostDevice {
+    /// The pod's `hostPath` volume that names the device, so that policies against such volumes apply.
+    pub volume: String,
+    pub target: String,
+    pub read_only: bool,
+}
