@@ -36,7 +36,7 @@ use futures::future::BoxFuture;
 pub use isolation::Isolation;
 pub use paths::{Announcement, Backend, Obstacle, Path, PublicKey, VxlanEnd, WireGuardEnd};
 pub use services::catalog::Change;
-pub use services::{Endpoint, Host, Port, Protocol, Service, ServiceName, Target};
+pub use services::{Endpoint, Host, Networks, Port, Protocol, Service, ServiceName, Target};
 use tokio::net::TcpStream;
 
 /// The MTUs that pods can have: from what every IPv4 host must accept, to the maximum of a veth.

@@ -13,6 +13,7 @@ pub mod rules;
 pub mod slots;
 pub mod table;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 use std::time::Duration;
@@ -100,6 +101,15 @@ pub struct Port<A = Ipv4Addr> {
     pub endpoints: Vec<Endpoint<A>>,
 }
 
+/// The names of a service of a Compose project.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Networks {
+    /// Its names on each network that it is attached to, in lower case.
+    pub names: BTreeMap<String, BTreeSet<String>>,
+    /// Names that only this service can resolve, and the names that they stand for.
+    pub links: BTreeMap<String, String>,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service<A = Ipv4Addr> {
     pub name: ServiceName,
@@ -120,6 +130,7 @@ pub struct Service<A = Ipv4Addr> {
     pub ports: Vec<Port<A>>,
     /// Ready endpoints, by address.
     pub hosts: Vec<Host<A>>,
+    pub networks: Option<Box<Networks>>,
 }
 
 impl<A: Address> Service<A> {
@@ -178,6 +189,7 @@ impl<A> Service<A> {
                 endpoints,
             }],
             hosts: Vec::new(),
+            networks: None,
         }
     }
 }

@@ -152,6 +152,7 @@ fn service<A: Address>(ip: A, pod: A) -> Change<A> {
         external_ips: Vec::new(),
         health_check_port: None,
         affinity: None,
+        networks: None,
         internal_local: false,
         external_local: false,
         ports: vec![Port {

@@ -7,8 +7,11 @@
 //! | `_PORT._PROTOCOL.SERVICE.NAMESPACE.svc` | ports (SRV) |
 //! | `HOST.SERVICE.NAMESPACE.svc` | one endpoint |
 //! | `1-2-3-4.NAMESPACE.pod` | the address itself |
+//! | `NAME.SERVICE.NAMESPACE.compose` | what a service of a Compose project knows by this name |
 //!
 //! In a dual-stack cluster, each address family answers from its own catalog, and the answers are merged.
+
+mod compose;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
@@ -102,7 +105,10 @@ impl Zone {
                 _ => Answer::NoData,
             },
             ["ns", "dns"] => lookup.addresses([self.server]),
-            ["svc" | "pod" | "dns"] | [_, "pod"] => Answer::NoData,
+            ["svc" | "pod" | "dns" | "compose"] | [_, "pod" | "compose"] => Answer::NoData,
+            [name @ .., client, namespace, "compose"] => {
+                lookup.compose_name(name, client, namespace)
+            }
             [dashed, _, "pod"] => {
                 if let Ok(ip) = dashed.replace('-', ".").parse::<Ipv4Addr>() {
                     return Some(lookup.addresses([ip]));

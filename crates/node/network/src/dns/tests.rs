@@ -10,7 +10,7 @@ use simple_dns::{CLASS, Name, Packet, PacketFlag, QCLASS, RCODE};
 use super::names::Family;
 use super::*;
 use crate::services::catalog::Catalog;
-use crate::services::{Endpoint, Host, Service, Target};
+use crate::services::{Endpoint, Host, Networks, Service, Target};
 
 const HOME: Ipv4Addr = Ipv4Addr::LOCALHOST;
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
@@ -315,5 +315,45 @@ fn damaged_messages_are_rejected_or_stay_well_formed() {
             assert!(short.bytes().len() <= 512);
             assert_eq!(Message::parse(short.bytes().to_vec()), Some(short));
         }
+    }
+}
+
+#[tokio::test]
+async fn compose_names_resolve_on_shared_networks_only() {
+    let attached = |object: &str, n_hosts, network: &str, names: &[&str]| Service {
+        networks: Some(Box::new(Networks {
+            names: [(
+                network.into(),
+                names.iter().map(|it| it.to_string()).collect(),
+            )]
+            .into(),
+            links: [(format!("{object}-link"), "my_db".into())].into(),
+        })),
+        ..service(object, Target::Headless, n_hosts)
+    };
+    let server = server(vec![
+        attached("web", 1, "blog_default", &["web"]),
+        attached("db", 1, "blog_default", &["db", "my_db", "db.example.com"]),
+        attached("wiki-web", 1, "wiki_default", &["web"]),
+        attached("wiki-db", 2, "wiki_default", &["db"]),
+        attached("wiki-cache", 0, "wiki_default", &["cache"]),
+        service("cache", Target::Virtual(Ipv4Addr::new(10, 96, 0, 7)), 1),
+    ])
+    .await;
+    for (name, client, expected) in [
+        ("My_DB", "web", "10.244.1.1"),
+        ("db.example.com", "web", "10.244.1.1"),
+        ("db.blog_default", "web", "10.244.1.1"),
+        ("web-link", "web", "10.244.1.1"),
+        ("web-link", "db", "NameError"),
+        ("db", "wiki-web", "10.244.1.1 10.244.1.2"),
+        ("my_db", "wiki-web", "NameError"),
+        ("wiki-db", "web", "NameError"),
+        ("cache", "web", "10.96.0.7"),
+        ("cache", "wiki-web", "NameError"),
+    ] {
+        let name = format!("{name}.{client}.shop.compose.cluster.local");
+        let answer = ask(&server, &name, TYPE::A).await;
+        assert_eq!(answer_text(&answer), expected, "{name}");
     }
 }

@@ -49,12 +49,16 @@ impl<A: Address> Catalog<A> {
     }
 
     pub fn has_namespace(&self, namespace: &str) -> bool {
+        self.in_namespace(namespace).next().is_some()
+    }
+
+    pub fn in_namespace(&self, namespace: &str) -> impl Iterator<Item = &Arc<Service<A>>> {
         let first = ServiceName {
             namespace: namespace.to_owned(),
             name: String::new(),
         };
-        let next = self.by_name.range(first..).next();
-        next.is_some_and(|(name, _)| name.namespace == namespace)
+        let following = self.by_name.range(first..).map(|(_, service)| service);
+        following.take_while(move |service| service.name.namespace == namespace)
     }
 
     /// The Services that have an address as cluster IP, endpoint or external address, ordered by name.
