@@ -1,6 +1,7 @@
 //! Translates the containers of a pod into what the container runtime creates.
 
 pub(crate) mod capabilities;
+pub(crate) mod compose;
 pub(crate) mod container_resources;
 pub(crate) mod downward_api;
 pub(crate) mod env;

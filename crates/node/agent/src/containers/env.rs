@@ -170,6 +170,10 @@ pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
 fn service_variables(cache: &ObjectCache, pod: &Pod) -> BTreeMap<String, String> {
     let all = pod.spec().enable_service_links != Some(false);
     let mut variables = BTreeMap::new();
+    // Some programs behave differently when they find the variables of the Service `kubernetes`.
+    if super::compose::pod_options(pod).is_some() {
+        return variables;
+    }
     for service in cache.list::<Service>(resources::SERVICES) {
         let namespace = service.metadata.namespace.as_deref().unwrap_or("");
         let name = service.metadata.name.as_deref().unwrap_or("");

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use kontiki_apimachinery::quantity;
 
-use super::downward_api;
 use super::env::file::SyntaxError;
+use super::{compose, downward_api};
 use crate::files::PathError;
 use crate::volumes::sub_path;
 
@@ -48,6 +48,8 @@ pub enum Error {
     NonNumericUser { user: String, container: String },
     #[error("cannot load seccomp profile {0:?}: {1}")]
     Seccomp(PathBuf, #[source] io::Error),
+    #[error(transparent)]
+    Compose(#[from] compose::Error),
     #[error(transparent)]
     DownwardApi(#[from] downward_api::Error),
     #[error(transparent)]

@@ -4,6 +4,7 @@ pub mod dns;
 
 use k8s_openapi::api::core::v1::Pod;
 
+use super::compose;
 use super::downward_api::PodAddresses;
 use crate::pod::PodExt as _;
 
@@ -24,6 +25,8 @@ pub struct FqdnTooLong {
 pub fn hostname(pod: &Pod) -> String {
     let spec = pod.spec();
     let configured = spec.hostname_override.as_ref().or(spec.hostname.as_ref());
+    let from_compose = compose::pod_options(pod).and_then(|options| options.hostname);
+    let configured = configured.or(from_compose.as_ref());
     let name = configured.map_or_else(|| pod.name(), String::as_str);
     let name: String = name.chars().take(63).collect();
     name.trim_end_matches(['-', '.']).to_owned()
@@ -69,6 +72,7 @@ pub fn hosts(pod: &Pod, addresses: &PodAddresses, domain: &str, host_file: &str)
                 .collect::<String>()
         )
     };
+    text.push_str(&compose::hosts(pod, addresses));
     let aliases = pod.spec().host_aliases.as_deref().unwrap_or_default();
     if !aliases.is_empty() {
         text.push_str("\n# Entries added by HostAliases.\n");

@@ -10,7 +10,7 @@ use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, label
 use super::downward_api::PodAddresses;
 use super::env::{build, expand};
 use super::{
-    Error, container_resources, etc_files, mounts, recursive_read_only, security, sysctls,
+    Error, compose, container_resources, etc_files, mounts, recursive_read_only, security, sysctls,
 };
 use crate::devices;
 use crate::devices::plugins::ContainerDevices;
@@ -145,7 +145,9 @@ pub fn container(
         oom_score_adj: container_resources::oom_score(&volumes.node, pod, container),
         ..ContainerSpec::default()
     };
-    security::apply(&mut spec, &volumes.node, pod, container, image)?;
+    let options = compose::container_options(pod, container)?;
+    let image = compose::with_user(image, &options);
+    security::apply(&mut spec, &volumes.node, pod, container, &image)?;
     if volumes.node.writes_files {
         if !can_recurse {
             recursive_read_only::reject_unsupported(container)?;
@@ -154,6 +156,7 @@ pub fn container(
         mounts::add_files(&mut spec, &volumes.node, pod, container, attempt)?;
         spec.devices = mounts::block_devices(volumes, pod, container)?;
     }
+    compose::apply(&mut spec, pod, options)?;
     plugin_devices.apply(&mut spec);
     Ok(spec)
 }

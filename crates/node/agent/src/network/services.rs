@@ -18,9 +18,10 @@ use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
 use kontiki_network::{
-    Address, Change, Cidr, Endpoint, Host, Ipv6Config, Isolation, NodeNetwork, Peer, Port,
-    Protocol, Service, ServiceName, Target,
+    Address, Change, Cidr, Endpoint, Host, Ipv6Config, Isolation, Networks, NodeNetwork, Peer,
+    Port, Protocol, Service, ServiceName, Target,
 };
+use kontiki_runtime::compose;
 
 use crate::cache::{NetworkDelta, ObjectCache};
 use crate::network::NetworkManager;
@@ -186,8 +187,17 @@ impl<A: Address> Slices<A> {
             external_local: local(&spec.external_traffic_policy),
             ports: ports.filter_map(|port| self::port(port, &slices)).collect(),
             hosts: hosts.into_iter().collect(),
+            networks: networks(object),
         })
     }
+}
+
+/// The names of a service of a Compose project.
+fn networks(object: &ServiceObject) -> Option<Box<Networks>> {
+    let annotations = object.metadata.annotations.as_ref()?;
+    let text = annotations.get(compose::NETWORKS_ANNOTATION)?;
+    let compose::Networks { names, links } = serde_json::from_str(text).ok()?;
+    Some(Box::new(Networks { names, links }))
 }
 
 fn port<A: Address>(port: &ServicePort, slices: &[&Slice<A>]) -> Option<Port<A>> {

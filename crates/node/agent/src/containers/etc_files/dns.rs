@@ -8,6 +8,7 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_network::resolv_conf::{Error, ResolvConf, default_path, server_ip};
 
+use crate::containers::compose::pod_options;
 use crate::node::ClusterSettings;
 use crate::pod::PodExt as _;
 
@@ -54,11 +55,11 @@ fn compose(
         _ if policy == "None" => ResolvConf::default(),
         (Some(server), _) if is_clustered => {
             let (namespace, domain) = (pod.namespace(), &settings.domain);
-            let mut searches = vec![
-                format!("{namespace}.svc.{domain}"),
-                format!("svc.{domain}"),
-                domain.clone(),
-            ];
+            let nearest = match pod_options(pod).and_then(|options| options.service) {
+                Some(service) => format!("{service}.{namespace}.compose.{domain}"),
+                None => format!("{namespace}.svc.{domain}"),
+            };
+            let mut searches = vec![nearest, format!("svc.{domain}"), domain.clone()];
             searches.extend(read_machine()?.searches);
             ResolvConf {
                 servers: vec![server.to_string()],

@@ -11,7 +11,7 @@ use kontiki_runtime::{ContainerSpec, Error as RuntimeError, Image, Namespace, la
 use super::Worker;
 use super::plan::{KillRequest, RestartBackoff, Waiting};
 use super::pod_containers::{ContainerExt as _, LOST_CODE};
-use crate::containers::{recursive_read_only, spec};
+use crate::containers::{compose, recursive_read_only, spec};
 use crate::images::ImageError;
 use crate::pod::PodExt as _;
 use crate::probes::check;
@@ -65,6 +65,9 @@ impl Worker {
                 return Ok(());
             }
         };
+        if !self.fill_volumes(spec, &image, &sandbox).await {
+            return Ok(());
+        }
         container_spec.runtime = runtime;
         let own_labels = &mut container_spec.labels;
         own_labels.insert(labels::SANDBOX.to_owned(), sandbox.clone());
@@ -77,6 +80,27 @@ impl Worker {
             self.record_warning(Some(&spec.name), "UnknownCapability", &text);
         }
         self.launch(spec, &container_spec).await
+    }
+
+    /// Fills the empty volumes of a Compose service from its image. Returns whether the container should start now.
+    async fn fill_volumes(&mut self, spec: &Spec, image: &Image, sandbox: &str) -> bool {
+        let fills = compose::fills(&self.deps.volumes, &self.pod, spec, image);
+        if fills.is_empty() {
+            return true;
+        }
+        let filling = compose::fill(Arc::clone(&self.deps.runtime), fills);
+        match self.while_reconciling(spec, filling).await {
+            Some(Ok(())) => {
+                let current = self.containers.running_sandbox();
+                current.is_some_and(|current| current.id == sandbox)
+            }
+            Some(Err(error)) => {
+                let text = format!("failed to fill a volume from the image: {error}");
+                self.failed_start(spec, "CreateContainerError", &text);
+                false
+            }
+            None => false,
+        }
     }
 
     /// The image of a container. `None` if there is none yet, which is noted as a failed start, or if the container should no

@@ -1,0 +1,236 @@
+//! Applies the options of pods that belong to a Compose project (see [`kontiki_runtime::compose`]).
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Container, Pod, Volume};
+use kontiki_apimachinery::names::dns1123_label;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_runtime::compose::{
+    ContainerOptions, HOST_GATEWAY, POD_ANNOTATION, PodOptions, ULIMITS,
+};
+use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, node_container};
+use tokio::sync::Mutex;
+
+use super::downward_api::PodAddresses;
+use crate::pod::{PodExt as _, is_read_only_volume};
+use crate::volumes::VolumeManager;
+
+/// Held while a volume is filled, so that no container starts with half of the files.
+static FILLING: Mutex<()> = Mutex::const_new(());
+
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("invalid annotation {POD_ANNOTATION}, or this agent is too old for it: {0}")]
+    Syntax(#[from] serde_json::Error),
+    #[error("annotation {POD_ANNOTATION}: {0:?} is not a valid name or address")]
+    Name(String),
+    #[error("annotation {POD_ANNOTATION}: the limit {0:?} cannot be set")]
+    Ulimit(String),
+    #[error("annotation {POD_ANNOTATION}: the pod has no hostPath volume {0:?}")]
+    Device(String),
+}
+
+/// The options of a pod; `None` unless it belongs to a Compose project.
+fn parse(pod: &Pod) -> Result<Option<PodOptions>, Error> {
+    let annotations = pod.metadata.annotations.as_ref();
+    let Some(text) = annotations.and_then(|all| all.get(POD_ANNOTATION)) else {
+        return Ok(None);
+    };
+    let options: PodOptions = serde_json::from_str(text)?;
+    // These become words of the pod's files in `/etc`.
+    let is_word = |name: &str| !name.is_empty() && name.bytes().all(|it| it.is_ascii_graphic());
+    let is_address = |ip: &str| ip == HOST_GATEWAY || ip.parse::<IpAddr>().is_ok();
+    let names = options.own_names.iter().chain(&options.hostname);
+    let names = names.chain(options.hosts.iter().map(|(name, _)| name));
+    let addresses = options.hosts.iter().map(|(_, address)| address);
+    let services = options.service.iter();
+    let invalid = names
+        .filter(|name| !is_word(name))
+        .chain(addresses.filter(|address| !is_address(address)))
+        .chain(services.filter(|name| !dns1123_label(name).is_empty()))
+        .next()
+        .cloned();
+    invalid.map_or(Ok(Some(options)), |name| Err(Error::Name(name)))
+}
+
+/// The options of a pod. Invalid ones count as absent here, because they keep all its containers from starting.
+pub fn pod_options(pod: &Pod) -> Option<PodOptions> {
+    parse(pod).ok().flatten()
+}
+
+pub fn container_options(pod: &Pod, container: &Container) -> Result<ContainerOptions, Error> {
+    let own = parse(pod)?.and_then(|mut options| options.containers.remove(&container.name));
+    Ok(own.unwrap_or_default())
+}
+
+/// The image as the security settings see it, so that `runAsUser` and `runAsNonRoot` overrule the option `user`.
+pub fn with_user(image: &Image, options: &ContainerOptions) -> Image {
+    Image {
+        user: options.user.clone().unwrap_or_else(|| image.user.clone()),
+        ..image.clone()
+    }
+}
+
+/// Adds the options to a container that has its security settings.
+pub fn apply(spec: &mut ContainerSpec, pod: &Pod, options: ContainerOptions) -> Result<(), Error> {
+    let is_refused = |name: &&String| !ULIMITS.contains(&name.as_str());
+    if let Some(name) = options.ulimits.keys().find(is_refused) {
+        return Err(Error::Ulimit(name.clone()));
+    }
+    spec.user = spec.user.take().or(options.user);
+    spec.groups.extend(options.groups);
+    spec.init = options.init;
+    spec.stop_signal = options.stop_signal;
+    spec.ulimits = options.ulimits;
+    if options.no_entrypoint {
+        spec.entrypoint.get_or_insert_default();
+    }
+    for device in options.devices {
+        let host = volume(pod, &device.volume).and_then(|it| it.host_path.as_ref());
+        let host = host.ok_or(Error::Device(device.volume))?;
+        spec.devices.push(Device {
+            source: node_container::host_path(&host.path).display().to_string(),
+            target: device.target,
+            read_only: device.read_only,
+        });
+    }
+    Ok(())
+}
+
+fn volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
+    let mut volumes = pod.spec().volumes.iter().flatten();
+    volumes.find(|volume| volume.name == name)
+}
+
+/// Further lines of the pod's `/etc/hosts`.
+pub fn hosts(pod: &Pod, addresses: &PodAddresses) -> String {
+    let options = pod_options(pod).unwrap_or_default();
+    let mut text = String::new();
+    for name in &options.own_names {
+        text.extend(addresses.pod_ips().map(|ip| format!("{ip}\t{name}\n")));
+    }
+    let node = addresses.host_ip.to_string();
+    for (name, address) in &options.hosts {
+        let is_node = address == HOST_GATEWAY;
+        let address = if is_node { &node } else { address };
+        text.push_str(&format!("{address}\t{name}\n"));
+    }
+    text
+}
+
+/// The mounts of a container that are to be filled from its image.
+pub fn fills(
+    volumes: &VolumeManager,
+    pod: &Pod,
+    container: &Container,
+    image: &Image,
+) -> Vec<Fill> {
+    let (node, options) = (&volumes.node, container_options(pod, container));
+    let paths = options.map(|options| options.fill).unwrap_or_default();
+    let mounts = container.volume_mounts.iter().flatten();
+    let mounts = mounts.filter(|mount| node.writes_files && paths.contains(&mount.mount_path));
+    let fills = mounts.filter_map(|mount| {
+        let volume = volume(pod, &mount.name)?;
+        // Docker also fills a volume that is mounted read-only. For shared files, policies rely on that flag.
+        let is_shared = volume.host_path.is_some() || volume.nfs.is_some();
+        let is_protected =
+            is_read_only_volume(volume) || is_shared && mount.read_only == Some(true);
+        let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
+        let labels = node.label_selector().into_iter();
+        (is_whole && !is_protected).then(|| Fill {
+            container: format!("kontiki_fill_{}_{}", node.cluster_id, node.name),
+            labels: labels.map(|(key, value)| (key.into(), value)).collect(),
+            image: image.id.clone(),
+            path: mount.mount_path.clone(),
+            directory: volumes.source(pod, volume).display().to_string(),
+        })
+    });
+    fills.collect()
+}
+
+/// Fills the directories that are empty. It goes on if the caller stops waiting, so that no container is left behind.
+pub async fn fill(runtime: Arc<dyn Runtime>, fills: Vec<Fill>) -> kontiki_runtime::Result<()> {
+    let task = spawn(TaskKind::PodWorker, async move {
+        let _guard = FILLING.lock().await;
+        for fill in &fills {
+            // A directory of a file server can block.
+            if let Ok(mut entries) = tokio::fs::read_dir(&fill.directory).await
+                && matches!(entries.next_entry().await, Ok(None))
+            {
+                runtime.fill(fill).await?;
+            }
+        }
+        Ok(())
+    });
+    let cancelled =
+        |error: tokio::task::JoinError| kontiki_runtime::Error::Refused(error.to_string());
+    task.await.map_err(cancelled)?
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::containers::security;
+    use crate::testing::default_node_info;
+
+    fn pod(options: &Value, context: &Value) -> Pod {
+        let pod = json!({
+            "metadata": {"annotations": {POD_ANNOTATION: options.to_string()}},
+            "spec": {
+                "containers": [{"name": "c", "securityContext": context}],
+                "volumes": [{"name": "tun", "hostPath": {"path": "/dev/net/tun"}}, {"name": "tmp", "emptyDir": {}}],
+            },
+        });
+        serde_json::from_value(pod).unwrap()
+    }
+
+    fn spec(options: Value, context: Value) -> Result<ContainerSpec, crate::containers::Error> {
+        let pod = pod(&json!({"containers": {"c": options}}), &context);
+        let container = &pod.spec().containers[0];
+        let options = container_options(&pod, container)?;
+        let (mut spec, image) = (
+            ContainerSpec::default(),
+            with_user(&Image::default(), &options),
+        );
+        security::apply(&mut spec, &default_node_info(), &pod, container, &image)?;
+        apply(&mut spec, &pod, options)?;
+        Ok(spec)
+    }
+
+    #[test]
+    fn options_grant_nothing_beyond_the_pods_spec() {
+        let user = |name: &str, context| spec(json!({"user": name}), context).map(|it| it.user);
+        assert_eq!(user("www:www", json!({})).unwrap().unwrap(), "www:www");
+        assert_eq!(user("root", json!({"runAsUser": 7})).unwrap().unwrap(), "7");
+        for name in ["root", "0", "0:7", ""] {
+            assert!(user(name, json!({"runAsNonRoot": true})).is_err(), "{name}");
+        }
+        let device = |volume: &str| json!({"devices": [{"volume": volume, "target": "/dev/a"}]});
+        let devices = spec(device("tun"), json!({})).unwrap().devices;
+        assert_eq!(devices[0].source, "/dev/net/tun");
+        let real_time = json!({"ulimits": {"rtprio": [99, 99]}});
+        for refused in [device("tmp"), real_time, json!({"later": true})] {
+            assert!(spec(refused.clone(), json!({})).is_err(), "{refused}");
+        }
+    }
+
+    #[test]
+    fn hosts_name_the_pod_and_its_node() {
+        let addresses = PodAddresses {
+            pod_ip: Some([10, 1, 1, 1].into()),
+            pod_ipv6: None,
+            host_ip: [192, 0, 2, 1].into(),
+            host_ipv6: None,
+        };
+        let options =
+            json!({"ownNames": ["my_db"], "hosts": [["host.docker.internal", HOST_GATEWAY]]});
+        assert_eq!(
+            hosts(&pod(&options, &json!({})), &addresses),
+            "10.1.1.1\tmy_db\n192.0.2.1\thost.docker.internal\n"
+        );
+        assert!(parse(&pod(&json!({"ownNames": ["a\nb"]}), &json!({}))).is_err());
+    }
+}
