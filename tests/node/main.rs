@@ -7,6 +7,7 @@ mod api_from_pods;
 mod busybox;
 mod cgroups;
 mod cni;
+mod compose;
 mod containers;
 mod cron;
 mod csi;

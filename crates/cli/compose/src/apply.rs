@@ -1,282 +1,351 @@
-//! Applies a project to the cluster service by service, and waits for the conditions of `depends_on` in between.
+//! Starts, restarts and removes a project: service by service, waiting for the conditions of `depends_on` in between.
 
+mod nodes;
+mod remove;
+
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Result, bail};
 use kontiki_client::json::{items, text, true_condition};
-use kontiki_client::objects::ObjectClient;
-use kontiki_io::output::Progress;
-use serde_json::Value;
+use kontiki_io::output::{self, Progress};
+use serde_json::{Value, json};
 
-use super::names::{MANAGED_BY, MANAGER, PART_OF};
-use super::progress::{self, ReportedProblems};
-use super::project::Project;
-use super::service::{Condition, Service};
+pub use self::remove::down;
+use crate::cluster::{Cluster, is_named};
+use crate::names::{MANAGED_BY, PART_OF, hash, label_of, name_of};
+use crate::progress::{POLL_INTERVAL, wait};
+use crate::project::Project;
+use crate::ps;
+use crate::service::{Condition, Service};
+use crate::workload::{Record, mounted};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(300);
-/// Pods are checked for problems once in this many polls of the workload.
-const POLLS_PER_POD_CHECK: usize = 10;
-/// The resources of a project's objects. PersistentVolumeClaims hold data, so they are only deleted with `--volumes`.
-const KINDS: [&str; 6] = [
-    "deployments.apps",
-    "daemonsets.apps",
-    "jobs.batch",
-    "services",
-    "configmaps",
-    "secrets",
-];
+/// Annotation of pods with the versions of their configs and secrets. A mounted file never changes, so a new version needs new pods.
+const FILE_VERSIONS: &str = "kontiki.io/compose-files";
+/// Annotation of pods that changes with each restart.
+const RESTARTED: &str = "kontiki.io/compose-restarted";
+/// Annotation of a Job with a hash of its spec.
+const SPEC_HASH: &str = "kontiki.io/compose-hash";
+/// The number of attempts to read a Service's address, which it gets shortly after its creation.
+const ADDRESS_POLLS: usize = 25;
 
-/// Applies all objects. If `wait_for_all` is set, also waits until every service is ready or has completed.
-pub async fn up(
-    objects: &ObjectClient,
-    project: &Project,
-    namespace: &str,
-    wait_for_all: bool,
-    timeout: Duration,
-) -> Result<()> {
-    let mut progress = Progress::default();
-    let target = Target {
-        objects,
-        namespace,
-        timeout,
-    };
-    for object in &project.shared {
-        target.apply(object).await?;
+pub struct UpOptions {
+    /// Whether to wait until every service is healthy or has completed.
+    pub wait: bool,
+    /// Whether unchanged services get new containers too.
+    pub recreate: bool,
+    /// Whether services that are no longer in the file keep running.
+    pub keep_orphans: bool,
+    /// The limit for each wait.
+    pub timeout: Duration,
+}
+
+/// Makes the cluster run the project as it is now.
+pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Result<()> {
+    check_sources(cluster, project).await?;
+    let has_nodes = nodes::check(cluster, project).await?;
+    // This goes first, because what is outdated may hold ports and volumes.
+    remove::outdated(cluster, project, options.keep_orphans).await?;
+    let mut versions = BTreeMap::new();
+    // All names are known before any container asks for one.
+    let services = project.services.iter().flat_map(|it| &it.services);
+    for object in project.shared.iter().chain(services) {
+        let applied = apply(cluster, object, options).await?;
+        let version = text(&applied["metadata"]["resourceVersion"]).to_owned();
+        versions.insert((text(&object["kind"]), name_of(object)), version);
     }
+    let mut progress = Progress::default();
     for service in &project.services {
         progress.begin(&service.name);
-        for (other, condition) in &service.after {
-            let other = project.services.iter().find(|it| it.name == *other);
-            if let Some(other) = other {
-                target.wait(&mut progress, other, *condition).await?;
+        for dependency in &service.after {
+            let other = project
+                .services
+                .iter()
+                .find(|it| it.runs(&dependency.service));
+            let can_wait = has_nodes || dependency.condition != Condition::Started;
+            let Some(other) = other.filter(|_| can_wait) else {
+                continue;
+            };
+            let other = (other.name.as_str(), &other.workload);
+            match wait(
+                cluster,
+                &mut progress,
+                other,
+                dependency.condition,
+                options.timeout,
+            )
+            .await
+            {
+                Err(error) if !dependency.is_required => progress.note(&format!("{error:#}")),
+                waited => waited?,
             }
         }
-        for object in &service.objects {
-            target.apply(object).await?;
+        let mut workload = service.workload.clone();
+        let files = ["ConfigMap", "Secret"].into_iter().flat_map(|kind| {
+            let names = mounted(&service.workload, kind).into_iter();
+            names.map(move |name| (kind, name))
+        });
+        let files: Vec<&str> = files
+            .filter_map(|key| Some(versions.get(&key)?.as_str()))
+            .collect();
+        if !files.is_empty() {
+            workload["spec"]["template"]["metadata"]["annotations"][FILE_VERSIONS] =
+                files.join(",").into();
         }
+        apply(cluster, &workload, options).await?;
         progress.end("applied");
     }
-    if wait_for_all {
-        for service in &project.services {
-            progress.begin(&service.name);
-            let (condition, outcome) = match service.objects[0]["kind"].as_str() {
-                Some("Job") => (Condition::Completed, "completed"),
-                _ => (Condition::Healthy, "is ready"),
-            };
-            target.wait(&mut progress, service, condition).await?;
-            progress.end(outcome);
-        }
-    }
-    for service in &project.services {
-        // The Service with published ports comes last, if there is one.
-        let last = service.objects.last();
-        let Some(last) = last.filter(|it| it["spec"]["type"] == "LoadBalancer") else {
-            continue;
+    for service in project.services.iter().filter(|_| options.wait) {
+        progress.begin(&service.name);
+        let (condition, outcome) = if service.is_awaited {
+            (Condition::Completed, "completed")
+        } else {
+            (Condition::Healthy, "is ready")
         };
-        let addresses = progress::published(objects, last, namespace).await;
-        if !addresses.is_empty() {
-            println!("{} is published at {}", service.name, addresses.join(", "));
+        let own = (service.name.as_str(), &service.workload);
+        wait(cluster, &mut progress, own, condition, options.timeout).await?;
+        progress.end(outcome);
+    }
+    for service in project.services.iter().filter(|_| has_nodes) {
+        report_ports(cluster, service).await?;
+    }
+    Ok(())
+}
+
+/// Fails before anything is changed if a volume, config or secret cannot be provided.
+async fn check_sources(cluster: &Cluster, project: &Project) -> Result<()> {
+    if let Some(reason) = project.missing.first() {
+        bail!("{reason}");
+    }
+    for (kind, name) in &project.external {
+        let object = json!({"apiVersion": "v1", "kind": kind, "metadata": {"name": name}});
+        let is_used = project
+            .services
+            .iter()
+            .any(|it| mounted(&it.workload, kind).contains(name.as_str()));
+        if is_used
+            && cluster
+                .objects
+                .get(&cluster.path(&object)?)
+                .await?
+                .is_none()
+        {
+            let namespace = &cluster.namespace;
+            bail!(
+                "the external {kind} {name} does not exist in namespace {namespace}; create it, or remove `external`"
+            );
         }
     }
     Ok(())
 }
 
-/// Deletes a project's objects. Returns how many there were.
-pub async fn down(
-    objects: &ObjectClient,
-    project: &str,
-    namespace: &str,
-    with_volumes: bool,
-) -> Result<usize> {
-    let mut n_deleted = 0;
-    let claims = with_volumes.then_some("persistentvolumeclaims");
-    for kind in KINDS.into_iter().chain(claims) {
-        let resource = objects.resource_named(kind)?;
-        let path = resource.path(namespace, "");
-        let selector = format!("{PART_OF}={project},{MANAGED_BY}={MANAGER}");
-        let path = format!("{path}?labelSelector={selector}");
-        let list = objects.send("GET", &path, None).await?.json()?;
-        for item in items(&list["items"]) {
-            let name = text(&item["metadata"]["name"]);
-            let path = resource.path(namespace, name) + "?propagationPolicy=Background";
-            let response = objects.send("DELETE", &path, None).await?;
-            if response.code != 404 {
-                response.check()?;
-                println!("  {}/{name} deleted", resource.plural);
-                n_deleted += 1;
-            }
-        }
-    }
-    Ok(n_deleted)
-}
-
-/// Where a project is applied, and how long each step may take.
-#[derive(Clone, Copy)]
-struct Target<'a> {
-    objects: &'a ObjectClient,
-    namespace: &'a str,
-    timeout: Duration,
-}
-
-impl Target<'_> {
-    /// Applies an object, unless one with the same name exists that does not belong to the project.
-    async fn apply(self, object: &Value) -> Result<()> {
-        let (objects, namespace) = (self.objects, self.namespace);
-        let path = objects.path_of(object, namespace)?;
-        if let Some(found) = objects.get(&path).await? {
-            if !is_in_same_project(&found, object) {
-                bail!(
-                    "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
-                );
-            }
-            if object["kind"] == "Job" {
-                // A Job is recreated, because it has to run again and its template is immutable.
-                self.remove(&path).await?;
-            }
-        }
-        objects.apply(object, namespace).await.map(drop)
-    }
-
-    async fn remove(self, path: &str) -> Result<()> {
-        let (objects, timeout) = (self.objects, self.timeout);
-        let query = format!("{path}?propagationPolicy=Background");
-        let response = objects.send("DELETE", &query, None).await?;
-        if response.code == 404 {
-            return Ok(());
-        }
-        response.check()?;
-        let gone = async {
-            while objects.get(path).await?.is_some() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            Ok(())
-        };
-        match tokio::time::timeout(timeout, gone).await {
-            Ok(done) => done,
-            Err(_) => bail!("{path} was not deleted within {} s", timeout.as_secs()),
-        }
-    }
-
-    /// Waits until a service has reached the required state, and reports problems of its pods in the meantime.
-    async fn wait(
-        self,
-        progress: &mut Progress,
-        service: &Service,
-        condition: Condition,
-    ) -> Result<()> {
-        let (objects, namespace, timeout) = (self.objects, self.namespace, self.timeout);
-        let (name, workload) = (&service.name, &service.objects[0]);
-        let path = objects.path_of(workload, namespace)?;
-        let workload_name = text(&workload["metadata"]["name"]);
-        let mut problems = ReportedProblems::default();
-        let reached = async {
-            for n_polls in 1.. {
-                let Some(object) = objects.get(&path).await? else {
-                    bail!("{name} was deleted while waiting for it");
-                };
-                if object["kind"] == "Job" && true_condition(&object, "Failed").is_some() {
-                    bail!(
-                        "{name} has failed: see `kubectl logs -n {namespace} job/{workload_name}`"
-                    );
-                }
-                if has_reached(&object, condition) {
-                    break;
-                }
-                if n_polls % POLLS_PER_POD_CHECK == 0 {
-                    let new_problems = problems.new_problems(objects, workload, namespace).await;
-                    new_problems.iter().for_each(|line| progress.note(line));
-                }
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-            Ok(())
-        };
-        match tokio::time::timeout(timeout, reached).await {
-            Ok(reached) => reached,
-            Err(_) => bail!(
-                "{name} is not {} after {} s: see `kubectl describe pods -n {namespace} -l app.kubernetes.io/name={workload_name}`",
-                match condition {
-                    Condition::Started => "running",
-                    Condition::Healthy => "ready",
-                    Condition::Completed => "complete",
-                },
-                timeout.as_secs()
-            ),
-        }
-    }
-}
-
-fn is_in_same_project(found: &Value, object: &Value) -> bool {
-    let (found, labels) = (&found["metadata"]["labels"], &object["metadata"]["labels"]);
-    found[PART_OF] == labels[PART_OF] && found[MANAGED_BY] == labels[MANAGED_BY]
-}
-
-fn has_reached(object: &Value, condition: Condition) -> bool {
-    let status = &object["status"];
-    let number = |field: &str| status[field].as_i64().unwrap_or(0);
+/// Applies an object, unless one with the same name exists that does not belong to the project.
+async fn apply(cluster: &Cluster, object: &Value, options: &UpOptions) -> Result<Value> {
+    let (objects, path) = (&cluster.objects, cluster.path(object)?);
+    let mut object = object.clone();
     if object["kind"] == "Job" {
-        return match condition {
-            Condition::Completed => true_condition(object, "Complete").is_some(),
-            _ => number("active") + number("succeeded") > 0,
-        };
+        let hash = format!("{:016x}", hash(&object["spec"].to_string()));
+        object["metadata"]["annotations"][SPEC_HASH] = hash.into();
     }
-    let is_observed = status["observedGeneration"] == object["metadata"]["generation"];
-    let (scheduled, ready, desired) = match object["kind"].as_str() {
-        Some("DaemonSet") => (
-            number("currentNumberScheduled"),
-            number("numberAvailable").min(number("updatedNumberScheduled")),
-            number("desiredNumberScheduled"),
-        ),
-        _ => (
-            number("replicas"),
-            // While old pods remain, they may be the available ones.
-            if number("replicas") > number("updatedReplicas") {
-                0
-            } else {
-                number("availableReplicas")
-            },
-            object["spec"]["replicas"].as_i64().unwrap_or(1),
-        ),
+    let Some(found) = objects.get(&path).await? else {
+        return objects.apply(&object, &cluster.namespace).await;
     };
-    is_observed
-        && match condition {
-            Condition::Started => scheduled >= desired,
-            _ => ready >= desired,
-        }
+    if [PART_OF, MANAGED_BY]
+        .iter()
+        .any(|it| label_of(&found, it) != label_of(&object, it))
+    {
+        bail!(
+            "{path} already exists and does not belong to this project; delete it, or choose another --namespace"
+        );
+    }
+    let is_deleted = found["metadata"]["deletionTimestamp"].is_string();
+    if is_deleted
+        || object["kind"] == "Job" && (options.recreate || must_run_again(&found, &object))
+    {
+        replace(cluster, &found, options.timeout).await?;
+        return objects.apply(&object, &cluster.namespace).await;
+    }
+    let strategy = |it: &Value| it["spec"]["strategy"]["type"].clone();
+    if strategy(&object) == "Recreate" && strategy(&found) != "Recreate" {
+        // Server-side apply would leave the defaults of `rollingUpdate`, which this type forbids.
+        let patch = json!({"spec": {"strategy": {"type": "Recreate", "rollingUpdate": null}}});
+        objects.send("PATCH", &path, Some(&patch)).await?.check()?;
+    }
+    let applied = objects.apply(&object, &cluster.namespace).await?;
+    let template = |it: &Value| it["spec"]["template"].clone();
+    if options.recreate && !template(&found).is_null() && template(&found) == template(&applied) {
+        roll(cluster, &applied).await?;
+    }
+    Ok(applied)
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
+/// As Compose does, `up` starts a container again that has exited. A Job's template cannot be changed.
+fn must_run_again(found: &Value, job: &Value) -> bool {
+    let hash = |it: &Value| it["metadata"]["annotations"][SPEC_HASH].clone();
+    hash(found) != hash(job)
+        || ["Complete", "Failed"]
+            .iter()
+            .any(|it| true_condition(found, it).is_some())
+}
 
-    use super::*;
-
-    #[test]
-    fn a_deployment_is_ready_once_its_old_pods_are_gone() {
-        let deployment = |all: u32, updated: u32, available: u32| {
-            json!({"kind": "Deployment", "metadata": {"generation": 2}, "spec": {"replicas": 1},
-                "status": {"observedGeneration": 2, "replicas": all, "updatedReplicas": updated,
-                    "availableReplicas": available}})
-        };
-        for (all, updated, available, is_ready) in
-            [(2, 1, 1, false), (1, 1, 0, false), (1, 1, 1, true)]
-        {
-            let found = deployment(all, updated, available);
-            assert_eq!(has_reached(&found, Condition::Healthy), is_ready, "{found}");
-        }
+/// Deletes an object that is about to be created again.
+async fn replace(cluster: &Cluster, object: &Value, timeout: Duration) -> Result<()> {
+    remove::delete(cluster, object).await?;
+    if !remove::is_gone_within(cluster, object, timeout).await? {
+        bail!(
+            "{} was not deleted within {} s",
+            cluster.path(object)?,
+            timeout.as_secs()
+        );
     }
+    Ok(())
+}
 
-    #[test]
-    fn project_owns_only_objects_with_both_labels() {
-        let object = |labels: Value| json!({"metadata": {"name": "migrate", "labels": labels}});
-        let own = object(json!({PART_OF: "shop", MANAGED_BY: MANAGER}));
-        assert!(is_in_same_project(&own, &own));
-        for other in [
-            json!({PART_OF: "shop"}),
-            json!({PART_OF: "shop", MANAGED_BY: "Helm"}),
-            json!({PART_OF: "blog", MANAGED_BY: MANAGER}),
-            json!(null),
-        ] {
-            assert!(!is_in_same_project(&object(other), &own));
-        }
+/// Has a Deployment or DaemonSet replace its pods.
+async fn roll(cluster: &Cluster, workload: &Value) -> Result<()> {
+    let generation = workload["metadata"]["generation"].to_string();
+    let patch =
+        json!({"spec": {"template": {"metadata": {"annotations": {RESTARTED: generation}}}}});
+    let path = cluster.path(workload)?;
+    cluster
+        .objects
+        .send("PATCH", &path, Some(&patch))
+        .await?
+        .check()
+}
+
+/// Prints where a service is published. Fails if it did not get its ports.
+async fn report_ports(cluster: &Cluster, service: &Service) -> Result<()> {
+    let mut found = Vec::new();
+    for object in service
+        .services
+        .iter()
+        .filter(|it| it["spec"]["ports"].is_array())
+    {
+        found.extend(published(cluster, &service.name, object).await?);
     }
+    let containers = items(&service.workload["spec"]["template"]["spec"]["containers"]);
+    let ports = containers
+        .first()
+        .map(|it| ps::ports(it, &found))
+        .unwrap_or_default();
+    if !ports.is_empty() {
+        println!("{} is published at {}", service.name, ps::summary(&ports));
+    }
+    Ok(())
+}
+
+/// A Service once its ports are open.
+async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Option<Value>> {
+    let (objects, path) = (&cluster.objects, cluster.path(object)?);
+    let ports = items(&object["spec"]["ports"]).iter();
+    let ports = ports
+        .map(|it| it["port"].to_string())
+        .collect::<Vec<_>>()
+        .join(", ");
+    let mut found = Value::Null;
+    for _ in 0..ADDRESS_POLLS {
+        found = objects.get(&path).await?.unwrap_or_default();
+        if ps::is_open(&found) {
+            return Ok(Some(found));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    let (namespace, uid) = (&cluster.namespace, text(&found["metadata"]["uid"]));
+    let events =
+        format!("/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.uid%3D{uid}");
+    let events = objects
+        .get(&events)
+        .await
+        .ok()
+        .flatten()
+        .unwrap_or_default();
+    if let Some(event) = items(&events["items"])
+        .iter()
+        .rfind(|it| it["type"] == "Warning")
+    {
+        bail!(
+            "{name} runs, but its ports ({ports}) are not published: {}",
+            text(&event["message"])
+        );
+    }
+    output::warn(&format!(
+        "the ports of {name} ({ports}) are not published yet: see `kubectl describe service -n {namespace} {}`",
+        name_of(object)
+    ));
+    Ok(None)
+}
+
+/// Gives services new containers, or all services if none is named. With `with_dependents`, those that ask for it with
+/// `depends_on` follow.
+pub async fn restart(
+    cluster: &Cluster,
+    services: &[String],
+    with_dependents: bool,
+    timeout: Duration,
+) -> Result<()> {
+    cluster.check_services(services)?;
+    let mut workloads: Vec<_> = cluster
+        .existing
+        .workloads()
+        .map(|it| (Record::of(it), it))
+        .collect();
+    if workloads.is_empty() {
+        bail!(
+            "project {} is not running in namespace {}",
+            cluster.project,
+            cluster.namespace
+        );
+    }
+    workloads.sort_by_key(|(record, _)| record.depth);
+    let mut restarted: Vec<String> = Vec::new();
+    let mut progress = Progress::default();
+    for (record, workload) in workloads {
+        let is_named = record
+            .services
+            .values()
+            .any(|own| services.iter().any(|it| is_named(own, it)));
+        let follows =
+            with_dependents && restarted.iter().any(|it| record.restarts_with.contains(it));
+        if !(services.is_empty() || is_named || follows) {
+            continue;
+        }
+        let names: Vec<String> = record.services.into_values().collect();
+        let name = names.join(" ");
+        progress.begin(&name);
+        if workload["kind"] == "Job" {
+            replace(cluster, workload, timeout).await?;
+            cluster
+                .objects
+                .apply(&job_to_repeat(workload), &cluster.namespace)
+                .await?;
+        } else {
+            roll(cluster, workload).await?;
+        }
+        wait(
+            cluster,
+            &mut progress,
+            (&name, workload),
+            Condition::Started,
+            timeout,
+        )
+        .await?;
+        progress.end("restarted");
+        restarted.extend(names);
+    }
+    Ok(())
+}
+
+/// A stored Job without what the server has generated for it.
+fn job_to_repeat(job: &Value) -> Value {
+    let metadata = &job["metadata"];
+    let mut spec = job["spec"].clone();
+    if let Some(fields) = spec.as_object_mut() {
+        fields.remove("selector");
+    }
+    if let Some(labels) = spec["template"]["metadata"]["labels"].as_object_mut() {
+        labels.retain(|key, _| !key.ends_with("controller-uid") && !key.ends_with("job-name"));
+    }
+    json!({"apiVersion": "batch/v1", "kind": "Job", "spec": spec,
+        "metadata": {"name": metadata["name"], "labels": metadata["labels"], "annotations": metadata["annotations"]}})
 }

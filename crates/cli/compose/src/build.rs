@@ -3,18 +3,19 @@
 //!
 //! Pods are annotated with the id of the image, so that a new image with the same name causes a rollout.
 
+use std::io::Write as _;
 use std::path::Path;
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail};
 use futures::StreamExt as _;
-use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_client::api::ApiClient;
+use kontiki_client::json::{items, text};
 use kontiki_local::images::{self, LocalImage};
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::mapping::Mapping;
-use super::names::ProjectContext;
-use super::project::Project;
+use crate::mapping::Mapping;
+use crate::project::Project;
 
 /// Annotation of pods with the id of the image that was built for them.
 const IMAGE_ID_ANNOTATION: &str = "kontiki.io/built-image";
@@ -27,64 +28,105 @@ pub struct Build {
     image: String,
     /// The arguments of `docker build`.
     args: Vec<String>,
+    /// The text of `dockerfile_inline`.
+    dockerfile: Option<String>,
+    /// Whether an existing image is rebuilt too.
+    is_always: bool,
 }
 
-/// Reads the `build` section of a service, if there is one.
-pub fn take(
+/// Reads the `build` section of a service, if there is one. `secrets` is the top-level section.
+pub(crate) fn take(
     service: &mut Mapping<'_>,
-    names: &ProjectContext,
     image: &str,
+    is_always: bool,
+    secrets: &Value,
 ) -> Result<Option<Build>> {
-    let path_in_file = service.path("build");
-    let section = match service.take("build") {
-        None => return Ok(None),
-        Some(section @ Value::Object(_)) => section,
-        Some(context) => json!({"context": context}),
-    };
-    let mut build = Mapping::new(&path_in_file, section, service.warnings)?;
+    if !service.has("build") {
+        return Ok(None);
+    }
+    let mut build = service.nested("build")?;
     let context = build.text("context")?.unwrap_or_else(|| ".".to_owned());
-    let is_remote = context.contains("://") || context.starts_with("git@");
-    let context = if is_remote {
-        context
-    } else {
-        names.folder.join(context).display().to_string()
-    };
-    let mut args = vec!["build".to_owned(), "--tag".to_owned(), image.to_owned()];
-    if let Some(file) = build.text("dockerfile")? {
+    let mut args = vec!["build".to_owned(), format!("--tag={image}")];
+    let dockerfile = build.text("dockerfile_inline")?;
+    match build.text("dockerfile")? {
+        _ if dockerfile.is_some() => args.push("--file=-".to_owned()),
         // For a remote context, Docker resolves the Dockerfile relative to it.
-        let file = if is_remote {
-            file
-        } else {
-            Path::new(&context).join(file).display().to_string()
+        Some(file) if !context.starts_with('/') => args.push(format!("--file={file}")),
+        Some(file) => args.push(format!(
+            "--file={}",
+            Path::new(&context).join(file).display()
+        )),
+        None => {}
+    }
+    for (key, flag) in [
+        ("target", "target"),
+        ("network", "network"),
+        ("shm_size", "shm-size"),
+        ("tags", "tag"),
+        ("cache_from", "cache-from"),
+        ("ssh", "ssh"),
+    ] {
+        args.extend(
+            build
+                .strings(key)?
+                .iter()
+                .map(|value| format!("--{flag}={value}")),
+        );
+    }
+    for (key, flag) in [
+        ("args", "build-arg"),
+        ("labels", "label"),
+        ("additional_contexts", "build-context"),
+    ] {
+        args.extend(
+            build
+                .pairs(key)?
+                .iter()
+                .map(|(name, value)| format!("--{flag}={name}={value}")),
+        );
+    }
+    for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
+        args.extend(build.flag(key)?.then(|| flag.to_owned()));
+    }
+    for host in build.strings("extra_hosts")? {
+        args.push(format!("--add-host={}", host.replacen('=', ":", 1)));
+    }
+    for grant in build.list("secrets") {
+        let key = text(&grant["source"]);
+        let source = match secrets[key]["environment"].as_str() {
+            Some(variable) => format!("env={variable}"),
+            None => format!("src={}", text(&secrets[key]["file"])),
         };
-        args.extend(["--file".to_owned(), file]);
+        let id = grant["target"].as_str().unwrap_or(key);
+        args.push(format!("--secret=id={id},{source}"));
     }
-    if let Some(target) = build.text("target")? {
-        args.extend(["--target".to_owned(), target]);
-    }
-    for (name, value) in build.pairs("args")? {
-        // Without a value, the argument has the value of the environment variable.
-        let value = value.map(|value| format!("={value}")).unwrap_or_default();
-        args.extend(["--build-arg".to_owned(), name + &value]);
-    }
+    let path_in_file = build.path_in_file.clone();
     build.finish();
-    args.push(context);
-    let image = image.to_owned();
+    args.extend(["--".to_owned(), context]);
     Ok(Some(Build {
         path_in_file,
-        image,
+        image: image.to_owned(),
         args,
+        dockerfile,
+        is_always,
     }))
 }
 
 impl Build {
     fn run(&self) -> Result<()> {
         let (path_in_file, image) = (&self.path_in_file, &self.image);
-        let status = Command::new("docker").args(&self.args).status();
-        let status = status.with_context(|| {
+        let docker = Command::new("docker")
+            .args(&self.args)
+            .stdin(Stdio::piped())
+            .spawn();
+        let mut docker = docker.with_context(|| {
             format!("{path_in_file}: failed to run docker; install it, or build the image {image} yourself")
         })?;
-        if !status.success() {
+        if let (Some(mut stdin), Some(dockerfile)) = (docker.stdin.take(), &self.dockerfile) {
+            // If this fails, Docker has exited, and has said why.
+            let _ = stdin.write_all(dockerfile.as_bytes());
+        }
+        if !docker.wait()?.success() {
             bail!("{path_in_file}: failed to build the image {image}");
         }
         Ok(())
@@ -92,8 +134,8 @@ impl Build {
 }
 
 /// Builds missing images, or all of them if `rebuild` is set, and copies them to the nodes.
-pub async fn run(project: &mut Project, rebuild: bool, kubeconfig: &KubeconfigArgs) -> Result<()> {
-    if project.services.iter().all(|it| it.build.is_none()) {
+pub async fn run(project: &mut Project, rebuild: bool, client: &ApiClient) -> Result<()> {
+    if project.services.iter().all(|it| it.builds.is_empty()) {
         return Ok(());
     }
     if let Err(error) = images::engine().await {
@@ -103,15 +145,14 @@ pub async fn run(project: &mut Project, rebuild: bool, kubeconfig: &KubeconfigAr
         eprintln!("note: skipping the build, so nodes have to pull the images: {error:#}");
         return Ok(());
     }
-    let client = kubeconfig.api_client().await?;
-    let nodes = images::node_names(&client).await?;
+    let nodes = images::node_names(client).await?;
     let mut built = Vec::new();
-    for build in project.services.iter().filter_map(|it| it.build.as_ref()) {
-        if rebuild || LocalImage::find(&build.image).await.is_err() {
+    for build in project.services.iter().flat_map(|it| &it.builds) {
+        if rebuild || build.is_always || LocalImage::find(&build.image).await.is_err() {
             build.run()?;
         }
         let local = LocalImage::find(&build.image).await?;
-        let mut results = images::copy_to_nodes(&client, &nodes, &build.image, Some(&local));
+        let mut results = images::copy_to_nodes(client, &nodes, &build.image, Some(&local));
         while let Some(outcome) = results.next().await {
             // A node that cannot be reached gets no pods either, or pulls the image later.
             if let Err(error) = outcome {
@@ -121,10 +162,15 @@ pub async fn run(project: &mut Project, rebuild: bool, kubeconfig: &KubeconfigAr
         built.push((build.image.clone(), local.id.clone()));
     }
     for service in &mut project.services {
-        let template = &mut service.objects[0]["spec"]["template"];
-        let image = &template["spec"]["containers"][0]["image"];
-        if let Some((_, id)) = built.iter().find(|(name, _)| *image == **name) {
-            template["metadata"]["annotations"][IMAGE_ID_ANNOTATION] = id.as_str().into();
+        let template = &mut service.workload["spec"]["template"];
+        let id_of =
+            |container: &Value| built.iter().rfind(|(name, _)| container["image"] == **name);
+        let ids = items(&template["spec"]["containers"])
+            .iter()
+            .filter_map(id_of);
+        let ids: Vec<&str> = ids.map(|(_, id)| id.as_str()).collect();
+        if !ids.is_empty() {
+            template["metadata"]["annotations"][IMAGE_ID_ANNOTATION] = ids.join(",").into();
         }
     }
     Ok(())
@@ -132,36 +178,34 @@ pub async fn run(project: &mut Project, rebuild: bool, kubeconfig: &KubeconfigAr
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::mapping::Warnings;
 
     #[test]
     fn build_section_becomes_docker_arguments() {
         let warnings = Warnings::default();
-        let names = ProjectContext {
-            folder: "/srv/shop".into(),
-            ..ProjectContext::default()
-        };
         let command_line = |build: Value| {
             let mut service =
                 Mapping::new("services.web", json!({"build": build}), &warnings).unwrap();
-            let build = take(&mut service, &names, "shop-web").unwrap().unwrap();
+            let secrets = json!({"npm": {"file": "/srv/npmrc"}});
+            let build = take(&mut service, "web", false, &secrets).unwrap().unwrap();
             build.args.join(" ")
         };
-        assert_eq!(
-            command_line(json!("./web")),
-            "build --tag shop-web /srv/shop/./web"
-        );
-        let whole = json!({"context": "web", "dockerfile": "Dev", "target": "run", "args": ["A=1", "B"], "ssh": []});
+        let whole = json!({"context": "/srv", "dockerfile": "Dev", "target": "run", "args": {"A": "1", "B": null},
+            "secrets": [{"source": "npm"}], "sbom": true});
         assert_eq!(
             command_line(whole),
-            "build --tag shop-web --file /srv/shop/web/Dev --target run --build-arg A=1 --build-arg B /srv/shop/web"
+            "build --tag=web --file=/srv/Dev --target=run --build-arg=A=1 --secret=id=npm,src=/srv/npmrc -- /srv"
         );
-        let remote = "https://example.com/web.git";
         assert_eq!(
-            command_line(json!({"context": remote, "dockerfile": "Dev"})),
-            format!("build --tag shop-web --file Dev {remote}")
+            command_line(json!({"context": "https://example.com/web.git", "dockerfile": "Dev"})),
+            "build --tag=web --file=Dev -- https://example.com/web.git"
         );
-        assert_eq!(warnings.into_vec(), ["services.web.build.ssh is ignored"]);
+        assert_eq!(
+            warnings.into_vec(),
+            ["services.web.build.sbom is ignored: the image is built without it"]
+        );
     }
 }

@@ -1,324 +1,205 @@
-//! Translates a service into a container and the settings of its pod.
+//! The process of a service: its command, environment, health check, hooks and resources.
 
-use std::collections::BTreeMap;
+use anyhow::{Context, Result};
+use kontiki_apimachinery::names::env_var;
+use kontiki_client::json::items;
+use serde_json::{Value, json};
 
-use anyhow::{Context, Result, bail};
-use kontiki_io::files;
-use serde_json::{Map, Value, json};
+use crate::mapping::{Mapping, append, set};
+use crate::pod::{Container, Pod};
+use crate::units::literal;
 
-use super::load::env_file;
-use super::mapping::{Mapping, scalar};
-use super::names::ProjectContext;
-use super::units::{bytes, literal, seconds};
+/// Docker's defaults for health checks.
+const CHECK_SECONDS: i64 = 30;
+const CHECK_RETRIES: i64 = 3;
+/// Docker's default for `stop_grace_period`.
+const GRACE_SECONDS: i64 = 10;
 
-/// Keys that have no effect on a cluster, or ask for what it does anyway.
-const NO_OP_KEYS: [&str; 5] = ["networks", "links", "attach", "init", "platform"];
-
-/// A container, and the settings of the pod around it.
-pub struct PodFields {
-    pub container: Map<String, Value>,
-    /// The remaining fields of the pod spec.
-    pub fields: Map<String, Value>,
-}
-
-impl PodFields {
-    pub fn into_spec(mut self) -> Value {
-        let containers = json!([self.container]);
-        self.fields.insert("containers".into(), containers);
-        self.fields.into()
-    }
-}
-
-/// Sets a field, unless the value is null, an empty list or an empty mapping.
-pub fn set(fields: &mut Map<String, Value>, name: &str, value: impl Into<Value>) {
-    let value = value.into();
-    let is_empty = match &value {
-        Value::Null => true,
-        Value::Array(items) => items.is_empty(),
-        Value::Object(fields) => fields.is_empty(),
-        _ => false,
-    };
-    if !is_empty {
-        fields.insert(name.to_owned(), value);
-    }
-}
-
-/// Consumes the keys that describe the container and its pod, except for name, image, ports and volumes.
 pub fn take(
     service: &mut Mapping<'_>,
     deploy: &mut Mapping<'_>,
-    names: &ProjectContext,
-    variables: &BTreeMap<String, String>,
-) -> Result<PodFields> {
-    let (mut container, mut pod) = (Map::new(), Map::new());
-    let entrypoint = command_line(service, "entrypoint")?;
-    set(&mut container, "command", entrypoint);
-    set(&mut container, "args", command_line(service, "command")?);
-    let env = environment(service, names, variables)?;
-    set(&mut container, "env", env);
-    set(&mut container, "workingDir", service.text("working_dir")?);
-    let flags = [("stdin_open", "stdin"), ("tty", "tty")];
-    set_flags(service, &flags, &mut container)?;
-    set(&mut container, "readinessProbe", readiness_probe(service)?);
-    let security = container_security(service)?;
-    set(&mut container, "securityContext", security);
-    set(&mut pod, "securityContext", pod_security(service)?);
-    set_pod_fields(service, &mut pod)?;
-    if service.has("networks") {
-        let path = service.path("networks");
-        let note = format!("{path} is ignored: all services of a project can reach each other");
-        service.warnings.push(note);
-    }
-    service.skip(&NO_OP_KEYS);
-    set(&mut container, "resources", resources(service, deploy)?);
-    let pull_policy = pull_policy(service)?;
-    container.insert("imagePullPolicy".into(), pull_policy.into());
-    Ok(PodFields {
-        container,
-        fields: pod,
-    })
-}
-
-fn pull_policy(keys: &mut Mapping<'_>) -> Result<&'static str> {
-    Ok(match keys.text("pull_policy")?.as_deref() {
-        Some("always") => "Always",
-        Some("never") => "Never",
-        _ => "IfNotPresent",
-    })
-}
-
-/// For each pair of key and field, sets the field to true if the key is true.
-fn set_flags(
-    service: &mut Mapping<'_>,
-    keys: &[(&str, &str)],
-    fields: &mut Map<String, Value>,
+    container: &mut Container,
+    pod: &mut Pod,
 ) -> Result<()> {
-    for (key, field) in keys {
-        if service.flag(key)? == Some(true) {
-            fields.insert((*field).into(), true.into());
+    command(service, container)?;
+    let spec = &mut container.spec;
+    set(spec, "env", environment(service)?);
+    set(spec, "workingDir", service.text("working_dir")?);
+    set(spec, "stdin", service.flag("stdin_open")?.then_some(true));
+    set(spec, "tty", service.flag("tty")?.then_some(true));
+    set(spec, "readinessProbe", readiness_probe(service)?);
+    set(spec, "resources", resources(service, deploy)?);
+    for (key, field) in [("post_start", "postStart"), ("pre_stop", "preStop")] {
+        if let Some(command) = hook(service, key)? {
+            spec["lifecycle"][field] = json!({"exec": {"command": command}});
         }
+    }
+    container.options.init = service.flag("init")?;
+    container.options.stop_signal = service.text("stop_signal")?;
+    let grace = service
+        .seconds("stop_grace_period")?
+        .unwrap_or(GRACE_SECONDS);
+    let of_pod = &mut pod.spec["terminationGracePeriodSeconds"];
+    *of_pod = grace.max(of_pod.as_i64().unwrap_or(0)).into();
+    Ok(())
+}
+
+fn literals(words: &[String]) -> Vec<String> {
+    words.iter().map(|word| literal(word)).collect()
+}
+
+fn command(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
+    let is_replaced = service.has("entrypoint");
+    let entrypoint = literals(&service.strings("entrypoint")?);
+    let command = literals(&service.strings("command")?);
+    // To Kubernetes, an empty entry point means the image's.
+    if is_replaced && (entrypoint.is_empty() || entrypoint == [""]) {
+        container.options.no_entrypoint = command.is_empty();
+        set(&mut container.spec, "command", command);
+    } else {
+        set(&mut container.spec, "command", entrypoint);
+        set(&mut container.spec, "args", command);
     }
     Ok(())
 }
 
-/// A command, given as a list or as a shell command line.
-fn command_line(service: &mut Mapping<'_>, key: &str) -> Result<Option<Value>> {
-    let command_line = match service.take(key) {
-        None => return Ok(None),
-        Some(Value::String(line)) => {
-            let command_line = shlex::split(&line);
-            command_line.with_context(|| format!("{}: unterminated quote", service.path(key)))?
-        }
-        Some(Value::Array(items)) => items.iter().map(scalar).collect::<Result<_>>()?,
-        Some(_) => bail!("{}: expected a string or a list", service.path(key)),
-    };
-    let command_line: Vec<String> = command_line.iter().map(|word| literal(word)).collect();
-    Ok(Some(json!(command_line)))
-}
-
-/// Merges `env_file` and `environment`, which takes precedence. A name without a value inherits the shell's.
-fn environment(
-    service: &mut Mapping<'_>,
-    names: &ProjectContext,
-    variables: &BTreeMap<String, String>,
-) -> Result<Vec<Value>> {
-    let mut env = BTreeMap::new();
-    for item in service.list("env_file") {
-        let (path, is_required) = match &item {
-            Value::Object(fields) => (
-                scalar(fields.get("path").unwrap_or(&Value::Null))?,
-                fields.get("required") != Some(&false.into()),
-            ),
-            path => (scalar(path)?, true),
-        };
-        let path = names.folder.join(path);
-        if is_required || path.exists() {
-            env.extend(env_file(&files::read(&path)?));
-        }
-    }
+fn environment(service: &mut Mapping<'_>) -> Result<Vec<Value>> {
+    let mut env = Vec::new();
     for (name, value) in service.pairs("environment")? {
-        if let Some(value) = value.or_else(|| variables.get(&name).cloned()) {
-            env.insert(name, value);
+        if env_var(&name).is_empty() {
+            env.push(json!({"name": name, "value": literal(&value)}));
+        } else {
+            let text = format!("{name:?} is not set, because names must be printable ASCII");
+            service.note("environment", text);
         }
     }
-    Ok(env
-        .into_iter()
-        .map(|(name, value)| json!({"name": name, "value": literal(&value)}))
-        .collect())
+    Ok(env)
 }
 
 /// A health check becomes a readiness probe, not a liveness probe, because Compose never restarts an unhealthy container.
 fn readiness_probe(service: &mut Mapping<'_>) -> Result<Option<Value>> {
+    let is_configured = service.has("healthcheck");
     let mut check = service.nested("healthcheck")?;
-    let test = check.take("test");
-    let shell = |line: &str| json!(["/bin/sh", "-c", literal(line)]);
-    let command = match &test {
-        None => None,
-        Some(Value::String(line)) => Some(shell(line)),
-        Some(Value::Array(items)) => match items.split_first() {
-            Some((kind, rest)) if kind == "CMD" => {
-                let words = rest.iter().map(|word| Ok(literal(&scalar(word)?)));
-                Some(json!(words.collect::<Result<Vec<_>>>()?))
-            }
-            Some((kind, rest)) if kind == "CMD-SHELL" => {
-                let line = rest.first().map(scalar).transpose()?;
-                Some(shell(&line.unwrap_or_default()))
-            }
-            _ => None,
-        },
-        Some(_) => bail!("{}: expected a string or a list", check.path("test")),
-    };
-    let mut time = |key: &str, default: i64| -> Result<i64> {
-        let time = check.text(key)?.map(|text| seconds(&text)).transpose()?;
-        Ok(time.unwrap_or(default).max(1))
-    };
-    let (interval, timeout) = (time("interval", 30)?, time("timeout", 30)?);
-    let retries = check.number("retries")?.unwrap_or(3);
-    let is_disabled = check.flag("disable")? == Some(true);
+    let test = literals(&check.strings("test")?);
+    let or = |value: Option<i64>, default| value.filter(|it| *it > 0).unwrap_or(default);
+    let interval = or(check.seconds("interval")?, CHECK_SECONDS);
+    let timeout = or(check.seconds("timeout")?, CHECK_SECONDS);
+    let retries = or(check.number("retries")?, CHECK_RETRIES).min(i32::MAX.into());
+    let is_disabled = check.flag("disable")?;
     // No grace period is needed: a pod is not ready until its probe first succeeds.
     check.skip(&["start_period", "start_interval"]);
     check.finish();
-    Ok(command.filter(|_| !is_disabled).map(|command| {
-        json!({
-            "exec": {"command": command},
-            "failureThreshold": retries,
-            "periodSeconds": interval,
-            "timeoutSeconds": timeout,
-        })
-    }))
-}
-
-fn container_security(service: &mut Mapping<'_>) -> Result<Map<String, Value>> {
-    const FLAGS: [(&str, &str); 2] = [
-        ("privileged", "privileged"),
-        ("read_only", "readOnlyRootFilesystem"),
-    ];
-    let mut fields = Map::new();
-    if let Some(user) = service.text("user")? {
-        let (user, group) = user
-            .split_once(':')
-            .map_or((&*user, None), |(user, group)| (user, Some(group)));
-        for (field, id) in [("runAsUser", Some(user)), ("runAsGroup", group)] {
-            match id.map(str::parse::<i64>) {
-                Some(Ok(id)) => drop(fields.insert(field.into(), id.into())),
-                Some(Err(_)) => service.warnings.push(format!(
-                    "{} is ignored: Kubernetes only supports numeric user and group ids",
-                    service.path("user")
-                )),
-                None => {}
-            }
+    let command = match test.split_first() {
+        _ if is_disabled || !is_configured => return Ok(None),
+        Some((kind, words)) if kind == "CMD" && !words.is_empty() => json!(words),
+        Some((kind, words)) if kind == "CMD-SHELL" => {
+            json!([&["/bin/sh", "-c"].map(String::from)[..], words].concat())
         }
-    }
-    set_flags(service, &FLAGS, &mut fields)?;
-    set(&mut fields, "capabilities", capabilities(service)?);
-    for option in service.strings("security_opt")? {
-        match option.replace('=', ":").as_str() {
-            "no-new-privileges:true" | "no-new-privileges" => {
-                fields.insert("allowPrivilegeEscalation".into(), false.into());
-            }
-            "seccomp:unconfined" => {
-                fields.insert("seccompProfile".into(), json!({"type": "Unconfined"}));
-            }
-            other => service.warn_ignored("security_opt", other),
+        Some((kind, _)) if kind == "NONE" => return Ok(None),
+        _ => {
+            service.note("healthcheck", "there is no `test`, and that of the image is not run, so the service counts as healthy once it has started");
+            return Ok(None);
         }
-    }
-    Ok(fields)
-}
-
-fn capabilities(service: &mut Mapping<'_>) -> Result<Map<String, Value>> {
-    let mut capabilities = Map::new();
-    for (key, field) in [("cap_add", "add"), ("cap_drop", "drop")] {
-        let names = service.strings(key)?;
-        let names = names
-            .iter()
-            .map(|name| name.trim_start_matches("CAP_").to_ascii_uppercase());
-        set(&mut capabilities, field, names.collect::<Vec<_>>());
-    }
-    Ok(capabilities)
-}
-
-fn pod_security(service: &mut Mapping<'_>) -> Result<Map<String, Value>> {
-    let mut fields = Map::new();
-    let sysctls = service.pairs("sysctls")?.into_iter();
-    let sysctls = sysctls.map(|(name, value)| json!({"name": name, "value": value}));
-    set(&mut fields, "sysctls", sysctls.collect::<Vec<_>>());
-    let mut groups = Vec::new();
-    for group in service.strings("group_add")? {
-        match group.parse::<i64>() {
-            Ok(id) => groups.push(id),
-            Err(_) => service.warnings.push(format!(
-                "{}: {group} is ignored: Kubernetes only supports numeric group ids",
-                service.path("group_add")
-            )),
-        }
-    }
-    set(&mut fields, "supplementalGroups", groups);
-    Ok(fields)
-}
-
-/// Sets the pod's host name, grace period, host namespaces and DNS settings.
-fn set_pod_fields(service: &mut Mapping<'_>, pod: &mut Map<String, Value>) -> Result<()> {
-    set(pod, "hostname", service.text("hostname")?);
-    let grace = service.text("stop_grace_period")?;
-    let grace = grace.map(|grace| seconds(&grace)).transpose()?;
-    set(pod, "terminationGracePeriodSeconds", grace);
-    for (key, field) in [
-        ("pid", "hostPID"),
-        ("ipc", "hostIPC"),
-        ("network_mode", "hostNetwork"),
-    ] {
-        match service.text(key)?.as_deref() {
-            Some("host") => drop(pod.insert(field.into(), true.into())),
-            None | Some("bridge" | "default" | "private") => {}
-            Some(other) => service.warn_ignored(key, other),
-        }
-    }
-    set(pod, "hostAliases", host_aliases(service));
-    let mut dns = Map::new();
-    set(&mut dns, "nameservers", service.strings("dns")?);
-    set(&mut dns, "searches", service.strings("dns_search")?);
-    set(pod, "dnsConfig", dns);
-    Ok(())
-}
-
-/// `extra_hosts`, as a mapping or as a list of `NAME=IP` or `NAME:IP`.
-fn host_aliases(service: &mut Mapping<'_>) -> Vec<Value> {
-    let hosts: Vec<(String, Value)> = match service.take("extra_hosts") {
-        Some(Value::Object(fields)) => fields.into_iter().collect(),
-        Some(Value::Array(items)) => {
-            let pairs = items.iter().filter_map(Value::as_str);
-            let pairs = pairs.filter_map(|it| it.split_once(['=', ':']));
-            pairs
-                .map(|(name, ip)| (name.to_owned(), ip.into()))
-                .collect()
-        }
-        _ => Vec::new(),
     };
-    hosts
-        .into_iter()
-        .map(|(name, ip)| json!({"hostnames": [name], "ip": ip}))
-        .collect()
+    Ok(Some(json!({
+        "exec": {"command": command},
+        "failureThreshold": retries,
+        "periodSeconds": interval,
+        "timeoutSeconds": timeout,
+    })))
 }
 
-/// Limits and requests, from `deploy.resources` or the legacy keys.
-fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Map<String, Value>> {
-    let mut resources = deploy.nested("resources")?;
-    let mut fields = Map::new();
-    let old = [
-        ("limits", "limits", "cpus", "mem_limit"),
-        ("reservations", "requests", "", "mem_reservation"),
-    ];
-    for (key, field, old_cpu, old_memory) in old {
-        let mut part = resources.nested(key)?;
-        let cpu = part.text("cpus")?.or(service.text(old_cpu)?);
-        let memory = part.text("memory")?.or(service.text(old_memory)?);
-        part.finish();
-        let mut amounts = Map::new();
-        set(&mut amounts, "cpu", cpu);
-        let memory = memory.map(|memory| bytes(&memory)).transpose()?;
-        set(&mut amounts, "memory", memory.map(|it| it.to_string()));
-        set(&mut fields, field, amounts);
+/// The one command that runs all hooks under a key.
+fn hook(service: &mut Mapping<'_>, key: &str) -> Result<Option<Vec<String>>> {
+    let mut commands = Vec::new();
+    for mut hook in service.mappings(key)? {
+        if hook.take("user").is_some() | hook.flag("privileged")? {
+            service.note(key, "hooks run with the user and the privileges of the container, so commands that need more will fail");
+        }
+        if let Some(folder) = hook.text("working_dir")? {
+            commands.push((vec!["cd".to_owned(), folder], false));
+        }
+        let env = hook.pairs("environment")?;
+        let mut words = Vec::from_iter((!env.is_empty()).then(|| "env".to_owned()));
+        words.extend(env.iter().map(|(name, value)| format!("{name}={value}")));
+        words.extend(hook.strings("command")?);
+        commands.push((words, true));
+        hook.finish();
     }
-    resources.finish();
+    if commands.len() <= 1 {
+        return Ok(commands.pop().map(|(words, _)| words));
+    }
+    // Each hook has a subshell, so that its working directory does not affect the next.
+    let mut script = "set -e; (".to_owned();
+    for (words, ends_hook) in &commands {
+        let line = shlex::try_join(words.iter().map(String::as_str));
+        script += &line.with_context(|| service.path(key))?;
+        script += if *ends_hook { "); (" } else { "; " };
+    }
+    let script = script.strip_suffix("; (").unwrap_or(&script);
+    Ok(Some(["/bin/sh", "-c", script].map(String::from).into()))
+}
+
+/// Takes a number of CPUs, in thousandths.
+fn millicores(keys: &mut Mapping<'_>) -> Result<Option<i64>> {
+    let cpus = keys
+        .text("cpus")?
+        .map(|text| text.parse::<f64>())
+        .transpose();
+    let cpus = cpus.with_context(|| format!("{}: expected a number", keys.path("cpus")))?;
+    let cpus = cpus.filter(|cpus| *cpus > 0.0);
+    Ok(cpus.map(|cpus| ((cpus * 1000.0).round() as i64).max(1)))
+}
+
+/// Limits and requests, from `deploy.resources` or the service's own keys.
+fn resources(service: &mut Mapping<'_>, deploy: &mut Mapping<'_>) -> Result<Value> {
+    let mut resources = deploy.nested("resources")?;
+    let mut limits = resources.nested("limits")?;
+    let mut reserved = resources.nested("reservations")?;
+    let cpu = (
+        millicores(&mut limits)?.or(millicores(service)?),
+        millicores(&mut reserved)?,
+    );
+    let memory = (
+        limits.size("memory")?.or(service.size("mem_limit")?),
+        reserved
+            .size("memory")?
+            .or(service.size("mem_reservation")?),
+    );
+    let mut fields = Value::Null;
+    for (name, unit, (limit, request)) in [("cpu", "m", cpu), ("memory", "", memory)] {
+        if let Some(limit) = limit {
+            fields["limits"][name] = format!("{limit}{unit}").into();
+        }
+        if limit.is_some_and(|limit| request > Some(limit)) {
+            resources.note(
+                "reservations",
+                format!("only as much {name} as the limit is reserved"),
+            );
+        }
+        // Without a request, Kubernetes would reserve the whole limit, and projects would not fit on a node that Docker runs them on.
+        if let Some(request) = request.or(limit.map(|_| 0)) {
+            let request = request.min(limit.unwrap_or(request));
+            fields["requests"][name] = format!("{request}{unit}").into();
+        }
+    }
+    for keys in [limits, reserved, resources] {
+        keys.finish();
+    }
     Ok(fields)
+}
+
+/// Declares a port, unless it is declared already: server-side apply identifies ports by number and protocol. Returns whether
+/// the container now has this entry.
+pub fn declare_port(container: &mut Container, port: Value) -> bool {
+    let is_same = |it: &&Value| {
+        ["containerPort", "protocol"]
+            .iter()
+            .all(|key| it[key] == port[key])
+    };
+    if let Some(found) = items(&container.spec["ports"]).iter().find(is_same) {
+        return *found == port;
+    }
+    append(&mut container.spec["ports"], port);
+    true
 }

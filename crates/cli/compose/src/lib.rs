@@ -3,7 +3,7 @@
 //! ```text
 //! files ─▶ load (variables, merge, extends) ─▶ convert (services, ports, mounts, ...) ─▶ objects ─▶ server-side apply
 //! ```
-//! Every key that a cluster cannot honour produces a warning; none is dropped silently.
+//! Every key that a cluster cannot honour produces a note that names the consequence; none is dropped silently.
 
 // Replaces the printing macros of `std`.
 #[macro_use]
@@ -11,20 +11,29 @@ extern crate kontiki_io;
 
 pub mod apply;
 pub mod build;
+pub mod cluster;
 mod container;
-mod interpolate;
-mod load;
+pub mod exec;
+pub mod load;
+pub mod logs;
 mod mapping;
 mod mounts;
 mod names;
+mod networks;
+mod pod;
 mod ports;
 mod progress;
 mod project;
+pub mod ps;
+mod security;
 mod service;
+mod shared;
 #[cfg(test)]
 mod tests;
 mod units;
+mod unsupported;
+mod workload;
 
-pub use load::load;
+pub use load::{Loaded, NoFile, Options, load};
 pub use mapping::Warnings;
 pub use project::{Project, convert};

@@ -2,9 +2,12 @@
 //! user.
 
 use std::cell::RefCell;
+use std::fmt::Display;
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value};
+
+use crate::{units, unsupported};
 
 /// Warnings for the user that are collected during a conversion.
 #[derive(Debug, Default)]
@@ -12,7 +15,11 @@ pub struct Warnings(RefCell<Vec<String>>);
 
 impl Warnings {
     pub fn push(&self, note: impl Into<String>) {
-        self.0.borrow_mut().push(note.into());
+        let (note, mut notes) = (note.into(), self.0.borrow_mut());
+        // The items of a list often cause the same note.
+        if notes.last() != Some(&note) {
+            notes.push(note);
+        }
     }
 
     pub fn into_vec(self) -> Vec<String> {
@@ -21,7 +28,6 @@ impl Warnings {
 }
 
 /// A mapping at a path of the file.
-#[derive(Clone)]
 pub struct Mapping<'a> {
     /// Its position in the file, such as `services.web`.
     pub path_in_file: String,
@@ -55,7 +61,7 @@ impl<'a> Mapping<'a> {
     }
 
     pub fn has(&self, key: &str) -> bool {
-        self.fields.contains_key(key)
+        self.fields.get(key).is_some_and(|value| !value.is_null())
     }
 
     /// Takes a scalar as text.
@@ -71,9 +77,10 @@ impl<'a> Mapping<'a> {
             .with_context(|| format!("{}: expected an integer", self.path(key)))
     }
 
-    pub fn flag(&mut self, key: &str) -> Result<Option<bool>> {
-        let flag = self.text(key)?.map(|text| text.parse());
-        flag.transpose()
+    /// Takes a boolean. An absent one is false.
+    pub fn flag(&mut self, key: &str) -> Result<bool> {
+        self.text(key)?
+            .map_or(Ok(false), |text| text.parse::<bool>())
             .with_context(|| format!("{}: expected true or false", self.path(key)))
     }
 
@@ -92,24 +99,33 @@ impl<'a> Mapping<'a> {
         items.with_context(|| self.path(key))
     }
 
-    /// Takes `{A: b}` or `["A=b"]`; a name alone has no value.
-    pub fn pairs(&mut self, key: &str) -> Result<Vec<(String, Option<String>)>> {
-        let value = self.take(key);
-        let pairs = match value {
-            Some(Value::Object(fields)) => fields
-                .into_iter()
-                .map(|(name, value)| match value {
-                    Value::Null => Ok((name, None)),
-                    value => Ok((name, Some(scalar(&value)?))),
-                })
-                .collect::<Result<Vec<_>>>(),
-            Some(Value::Array(items)) => {
-                items.iter().map(|item| Ok(pair(&scalar(item)?))).collect()
-            }
-            None => Ok(Vec::new()),
-            Some(other) => Err(anyhow::anyhow!("expected a mapping or a list, got {other}")),
-        };
-        pairs.with_context(|| self.path(key))
+    /// Takes a mapping of names to scalars. Names without a value are left out.
+    pub fn pairs(&mut self, key: &str) -> Result<Vec<(String, String)>> {
+        let fields = self.nested(key)?.fields.into_iter();
+        let fields = fields.filter(|(_, value)| !value.is_null());
+        let pairs = fields.map(|(name, value)| Ok((name, scalar(&value)?)));
+        pairs.collect::<Result<_>>().with_context(|| self.path(key))
+    }
+
+    /// Takes a list of mappings.
+    pub fn mappings(&mut self, key: &str) -> Result<Vec<Mapping<'a>>> {
+        let items = self.list(key).into_iter();
+        let items = items.map(|item| Mapping::new(self.path(key), item, self.warnings));
+        items.collect()
+    }
+
+    /// Takes a size in bytes. Zero and less mean no limit, and count as absent.
+    pub fn size(&mut self, key: &str) -> Result<Option<i64>> {
+        let size = self.text(key)?.map(|text| units::bytes(&text)).transpose();
+        Ok(size
+            .with_context(|| self.path(key))?
+            .filter(|size| *size > 0))
+    }
+
+    /// Takes a duration in seconds, rounded up.
+    pub fn seconds(&mut self, key: &str) -> Result<Option<i64>> {
+        let seconds = self.text(key)?.map(|text| units::seconds(&text));
+        seconds.transpose().with_context(|| self.path(key))
     }
 
     /// Takes a nested mapping.
@@ -135,16 +151,20 @@ impl<'a> Mapping<'a> {
         }
     }
 
-    /// Reports a value of a key that a cluster cannot honour.
-    pub fn warn_ignored(&self, key: &str, value: &str) {
-        let path = self.path(key);
-        self.warnings.push(format!("{path}: {value} is ignored"));
+    /// Tells the user how a key is treated differently than by Compose.
+    pub fn note(&self, key: &str, text: impl Display) {
+        self.warnings.push(format!("{}: {text}", self.path(key)));
     }
 
-    /// Reports the keys that were not taken, except for extensions (`x-`).
+    /// Reports the keys that were not taken, except for empty ones and extensions (`x-`).
     pub fn finish(self) {
-        for key in self.fields.keys().filter(|key| !key.starts_with("x-")) {
-            self.warnings.push(format!("{} is ignored", self.path(key)));
+        for (key, value) in &self.fields {
+            if !key.starts_with("x-") && !is_empty(value) {
+                let path = self.path(key);
+                let consequence = unsupported::consequence(&path);
+                self.warnings
+                    .push(format!("{path} is ignored: {consequence}"));
+            }
         }
     }
 
@@ -166,10 +186,28 @@ pub fn scalar(value: &Value) -> Result<String> {
     }
 }
 
-/// `A=b`, or `A` alone.
-pub fn pair(text: &str) -> (String, Option<String>) {
-    match text.split_once('=') {
-        Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
-        None => (text.to_owned(), None),
+fn is_empty(value: &Value) -> bool {
+    match value {
+        Value::Null => true,
+        Value::Array(items) => items.is_empty(),
+        Value::Object(fields) => fields.is_empty(),
+        _ => false,
+    }
+}
+
+/// Sets a field of an object, unless the value is null, an empty list or an empty mapping.
+pub fn set(object: &mut Value, name: &str, value: impl Into<Value>) {
+    let value = value.into();
+    if !is_empty(&value) {
+        object[name] = value;
+    }
+}
+
+/// Appends to a list in an object, unless the list has the item already.
+pub fn append(list: &mut Value, item: Value) {
+    match list {
+        Value::Array(items) if items.contains(&item) => {}
+        Value::Array(items) => items.push(item),
+        _ => *list = vec![item].into(),
     }
 }

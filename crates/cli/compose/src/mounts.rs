@@ -1,180 +1,283 @@
-//! The mounts of a service: volumes, files of the host, tmpfs, configs and secrets.
+//! The mounts of a service: volumes, files of the host, tmpfs, images, configs and secrets.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::{Context, Result, bail};
+use kontiki_client::json::items;
 use serde_json::{Value, json};
 
-use super::mapping::{Mapping, scalar};
-use super::names::{ProjectContext, name};
-use super::units::bytes;
+use crate::mapping::{Mapping, append, set};
+use crate::names::{Names, unique_name};
+use crate::pod::{Container, Pod};
+use crate::shared::{self, FILE_KEY, File, Shared};
+use crate::units::bytes;
 
-/// The volumes of a pod, and its container's mounts.
-#[derive(Default)]
-pub struct Mounts {
-    /// `spec.volumes`.
-    pub volumes: Vec<Value>,
-    /// `volumeMounts` of the container.
-    pub mounts: Vec<Value>,
-    /// Whether a volume is persistent, so that two pods must not use it at the same time.
-    pub is_persistent: bool,
+/// Annotation of the claims of anonymous volumes, which do not outlast `down`.
+pub const ANONYMOUS: &str = "kontiki.io/compose-anonymous";
+/// The key that tells whose anonymous volume a mount is, after `volumes_from` has been resolved.
+const OWNER: &str = "x-owner";
+
+pub struct Mounts<'a> {
+    pub service_name: &'a str,
+    pub names: &'a Names<'a>,
+    pub shared: &'a Shared,
+    pub container: &'a mut Container,
+    pub pod: &'a mut Pod,
 }
 
-impl Mounts {
-    fn add(&mut self, volume: &str, mut source: Value, mut mount: Value) {
-        source["name"] = volume.into();
-        if self.volumes.iter().all(|it| it["name"] != volume) {
-            self.volumes.push(source);
+/// An absolute path without `.`, `..` and extra slashes.
+pub fn clean(path: &str) -> String {
+    let mut parts = Vec::new();
+    for part in path.split('/') {
+        match part {
+            "" | "." => {}
+            ".." => drop(parts.pop()),
+            part => parts.push(part),
         }
-        mount["name"] = volume.into();
-        self.mounts.push(mount);
+    }
+    format!("/{}", parts.join("/"))
+}
+
+/// Resolves `volumes_from` of a service. It has to be resolved in the services that it names.
+pub fn inherit(services: &mut Value, name: &str) {
+    let mut all = Vec::new();
+    for entry in items(&services[name]["volumes_from"])
+        .iter()
+        .filter_map(Value::as_str)
+    {
+        let (other, mode) = entry.split_once(':').unwrap_or((entry, ""));
+        for mut mount in items(&services[other]["volumes"]).iter().cloned() {
+            if mount[OWNER].is_null() {
+                mount[OWNER] = other.into();
+            }
+            set(&mut mount, "read_only", (mode == "ro").then_some(true));
+            all.extend((mount["type"] != "tmpfs").then_some(mount));
+        }
+    }
+    all.extend_from_slice(items(&services[name]["volumes"]));
+    // Of two mounts at one path, the later wins.
+    let target = |mount: &Value| mount["target"].as_str().map(clean);
+    let is_last = |idx: &usize| {
+        all[idx + 1..]
+            .iter()
+            .all(|later| target(later) != target(&all[*idx]))
+    };
+    let kept: Vec<Value> = (0..all.len())
+        .filter(is_last)
+        .map(|idx| all[idx].clone())
+        .collect();
+    set(&mut services[name], "volumes", kept);
+}
+
+impl Mounts<'_> {
+    /// Consumes all keys that mount something.
+    pub fn take(&mut self, service: &mut Mapping<'_>) -> Result<()> {
+        for entry in service.strings("volumes_from")? {
+            if entry.starts_with("container:") {
+                service.note(
+                    "volumes_from",
+                    format!("{entry} is ignored: the volumes of that container are not mounted"),
+                );
+            }
+        }
+        let mut host_paths = Vec::new();
+        for mount in service.mappings("volumes")? {
+            host_paths.extend(
+                self.volume(mount)
+                    .with_context(|| service.path("volumes"))?,
+            );
+        }
+        if host_paths.iter().any(|path| path.ends_with("/docker.sock")) {
+            service.note("volumes", "through the node's docker.sock, containers have the names and labels of pods, not those in this file");
+        }
+        if !host_paths.is_empty() {
+            let paths = host_paths.join(", ");
+            service.note(
+                "volumes",
+                format!("the node that runs the service mounts its own {paths}"),
+            );
+        }
+        for entry in service.strings("tmpfs")? {
+            let (target, options) = entry.split_once(':').unwrap_or((&entry, ""));
+            let mut size = None;
+            for option in options.split(',') {
+                match option.split_once('=').unwrap_or((option, "")) {
+                    ("size", text) if !text.ends_with('%') => size = Some(bytes(text).with_context(|| service.path("tmpfs"))?),
+                    ("" | "rw" | "exec", _) => {}
+                    _ => service.note("tmpfs", format!("options of {target} other than a size in bytes are ignored: all users can write and run files there")),
+                }
+            }
+            self.add_memory(target, size);
+        }
+        if let Some(size) = service.size("shm_size")? {
+            self.add_memory("/dev/shm", Some(size));
+        }
+        for (section, folder) in [("configs", ""), ("secrets", "/run/secrets")] {
+            for grant in service.mappings(section)? {
+                self.file(grant, section, folder)
+                    .with_context(|| service.path(section))?;
+            }
+        }
+        Ok(())
     }
 
-    fn next(&self, prefix: &str) -> String {
-        format!("{prefix}-{}", self.mounts.len())
+    /// Adds a mount, unless its path has one.
+    fn add(&mut self, source: Value, mut mount: Value) {
+        let mounts = &mut self.container.spec["volumeMounts"];
+        if items(mounts)
+            .iter()
+            .all(|it| it["mountPath"] != mount["mountPath"])
+        {
+            mount["name"] = self.pod.add_volume(source).into();
+            append(mounts, mount);
+        }
     }
 
     fn add_memory(&mut self, target: &str, size: Option<i64>) {
-        let mut source = json!({"emptyDir": {"medium": "Memory"}});
-        if let Some(size) = size {
-            source["emptyDir"]["sizeLimit"] = size.to_string().into();
-        }
-        self.add(&self.next("memory"), source, json!({"mountPath": target}));
+        let mut memory = json!({"medium": "Memory"});
+        set(&mut memory, "sizeLimit", size.map(|size| size.to_string()));
+        self.add(
+            json!({"emptyDir": memory}),
+            json!({"mountPath": clean(target)}),
+        );
     }
-}
 
-/// Consumes all keys that mount something.
-pub fn take(service: &mut Mapping<'_>, names: &ProjectContext) -> Result<Mounts> {
-    let mut mounts = Mounts::default();
-    let path_in_file = service.path("volumes");
-    for item in service.list("volumes") {
-        let mount = match item {
-            Value::Object(_) => item,
-            item => to_long_syntax(&scalar(&item)?),
-        };
-        let mount = Mapping::new(&path_in_file, mount, service.warnings)?;
-        volume(mount, names, &mut mounts).with_context(|| path_in_file.clone())?;
-    }
-    for target in service.strings("tmpfs")? {
-        let (target, options) = target.split_once(':').unwrap_or((&target, ""));
-        let size = options
-            .split(',')
-            .find_map(|option| option.strip_prefix("size="));
-        mounts.add_memory(target, size.map(bytes).transpose()?);
-    }
-    if let Some(size) = service.text("shm_size")? {
-        mounts.add_memory("/dev/shm", Some(bytes(&size)?));
-    }
-    for (key, folder) in [("configs", "/"), ("secrets", "/run/secrets/")] {
-        let path_in_file = service.path(key);
-        for item in service.list(key) {
-            let grant = match item {
-                Value::Object(_) => item,
-                item => json!({"source": item}),
-            };
-            let grant = Mapping::new(&path_in_file, grant, service.warnings)?;
-            mount_config_or_secret(grant, names, folder, key, &mut mounts)
-                .with_context(|| path_in_file.clone())?;
-        }
-    }
-    Ok(mounts)
-}
-
-/// Converts `[SOURCE:]TARGET[:OPTIONS]` to the long syntax.
-fn to_long_syntax(text: &str) -> Value {
-    let mut parts = text.split(':');
-    let (first, second) = (parts.next().unwrap_or_default(), parts.next());
-    let Some(target) = second else {
-        return json!({"type": "volume", "target": first});
-    };
-    let is_path = first.starts_with(['/', '.', '~']);
-    let options = parts.next().unwrap_or_default();
-    json!({
-        "type": if is_path { "bind" } else { "volume" },
-        "source": first,
-        "target": target,
-        "read_only": options.split(',').any(|option| option == "ro"),
-    })
-}
-
-fn volume(mut keys: Mapping<'_>, names: &ProjectContext, mounts: &mut Mounts) -> Result<()> {
-    let kind = keys.text("type")?.unwrap_or_else(|| "volume".into());
-    let source = keys.text("source")?;
-    let target = keys.text("target")?.context("target is missing")?;
-    let mut mount = json!({"mountPath": target});
-    if keys.flag("read_only")? == Some(true) {
-        mount["readOnly"] = true.into();
-    }
-    keys.skip(&["consistency"]);
-    match (kind.as_str(), source) {
-        ("volume", Some(source)) => {
-            let mut options = keys.nested("volume")?;
-            if let Some(path) = options.text("subpath")? {
-                mount["subPath"] = path.into();
+    /// Adds an item of `volumes`. Returns its source if that is a path of the node.
+    fn volume(&mut self, mut keys: Mapping<'_>) -> Result<Option<String>> {
+        let kind = keys.text("type")?.unwrap_or_else(|| "volume".into());
+        let source = keys.text("source")?;
+        let target = clean(&keys.text("target")?.context("target is missing")?);
+        let is_read_only = keys.flag("read_only")?;
+        let mut mount = json!({"mountPath": target});
+        set(&mut mount, "readOnly", is_read_only.then_some(true));
+        let mut options = keys.nested(&kind)?;
+        let sub_path = options.text("subpath")?;
+        set(
+            &mut mount,
+            "subPath",
+            sub_path.as_deref().map(|it| it.trim_start_matches('/')),
+        );
+        let mut host_path = None;
+        match (kind.as_str(), source) {
+            ("volume", source) => {
+                let source = match source {
+                    Some(key) => self
+                        .shared
+                        .volumes
+                        .get(&key)
+                        .cloned()
+                        .with_context(|| format!("there is no volume {key:?}"))?,
+                    None => self.anonymous(keys.text(OWNER)?, &target),
+                };
+                if !options.flag("nocopy")? && sub_path.is_none() {
+                    self.container.options.fill.push(target);
+                }
+                self.pod.is_exclusive |= source["emptyDir"].is_null();
+                self.add(source, mount);
             }
-            options.finish();
-            let claim = json!({"persistentVolumeClaim": {"claimName": names.object_name("volumes", &source)}});
-            mounts.add(&name(&source), claim, mount);
-            mounts.is_persistent = true;
+            ("bind", Some(source)) => {
+                let source = self.bind(&clean(&source), &mut options, &mut mount)?;
+                host_path = source["hostPath"]["path"].as_str().map(str::to_owned);
+                self.pod.is_exclusive |= !is_read_only;
+                self.add(source, mount);
+            }
+            ("tmpfs", _) => {
+                if options.take("mode").is_some() {
+                    options.note(
+                        "mode",
+                        format!("this is ignored: all users can write to {target}"),
+                    );
+                }
+                self.add_memory(&target, options.size("size")?);
+            }
+            ("image", Some(image)) => self.add(json!({"image": {"reference": image}}), mount),
+            (other, _) => {
+                bail!("unsupported mount type {other:?}: expected volume, bind, tmpfs or image")
+            }
         }
-        ("volume", None) => mounts.add(&mounts.next("scratch"), json!({"emptyDir": {}}), mount),
-        ("bind", Some(source)) => {
-            keys.skip(&["bind"]);
-            let path = match source.strip_prefix("~/") {
-                Some(rest) => Path::new(&std::env::var("HOME").unwrap_or_default()).join(rest),
-                None => names.folder.join(&source),
-            };
-            let path: PathBuf = path.components().collect();
-            keys.warnings.push(format!(
-                "{}: {} is mounted from the pod's node",
-                keys.path_in_file,
-                path.display()
-            ));
-            let source = json!({"hostPath": {"path": path}});
-            mounts.add(&mounts.next("host"), source, mount);
-        }
-        ("tmpfs", _) => {
-            let mut options = keys.nested("tmpfs")?;
-            let size = options.text("size")?.map(|size| bytes(&size)).transpose()?;
-            options.finish();
-            mounts.add_memory(&target, size);
-        }
-        (other, _) => {
-            bail!("unsupported mount type {other:?}: expected volume, bind with a source, or tmpfs")
-        }
+        options.skip(&["labels"]);
+        options.finish();
+        keys.skip(&["consistency"]);
+        keys.finish();
+        Ok(host_path)
     }
-    keys.finish();
-    Ok(())
-}
 
-fn mount_config_or_secret(
-    mut keys: Mapping<'_>,
-    names: &ProjectContext,
-    folder: &str,
-    section: &str,
-    mounts: &mut Mounts,
-) -> Result<()> {
-    let source = keys.text("source")?.context("source is missing")?;
-    let target = keys.text("target")?.unwrap_or_else(|| source.clone());
-    let path = if target.starts_with('/') {
-        target
-    } else {
-        format!("{folder}{target}")
-    };
-    let mut item = json!({"key": "content", "path": "content"});
-    if let Some(mode) = keys.text("mode")? {
-        let mode = i64::from_str_radix(mode.trim_start_matches("0o"), 8);
-        item["mode"] = mode
-            .context("invalid mode: expected an octal number")?
-            .into();
+    /// The source of an anonymous volume. Compose passes one on to the next container, which takes a claim. Replicas cannot
+    /// each have a claim.
+    fn anonymous(&mut self, owner: Option<String>, target: &str) -> Value {
+        if !self.pod.is_single && owner.is_none() {
+            return json!({"emptyDir": {}});
+        }
+        let owner = owner.as_deref().unwrap_or(self.service_name);
+        let name = unique_name(&format!("{}/{owner}{target}", self.names.label));
+        let mut metadata = self.names.metadata(&name);
+        metadata["annotations"][ANONYMOUS] = "true".into();
+        self.pod.claims.push(shared::claim(metadata, None));
+        shared::claim_source(&name)
     }
-    keys.finish();
-    let object = names.object_name(section, &source);
-    let source = match section {
-        "configs" => json!({"configMap": {"name": object, "items": [item]}}),
-        _ => json!({"secret": {"secretName": object, "items": [item]}}),
-    };
-    let mount = json!({"mountPath": path, "subPath": "content", "readOnly": true});
-    mounts.add(&mounts.next(section), source, mount);
-    Ok(())
+
+    fn bind(&self, path: &str, options: &mut Mapping<'_>, mount: &mut Value) -> Result<Value> {
+        let mut source = json!({"path": path});
+        if options.take("create_host_path") == Some(false.into()) && !Path::new(path).exists() {
+            // With a type, the node waits for the path and does not create it.
+            source["type"] = "Directory".into();
+        }
+        let propagation = match options.text("propagation")?.as_deref() {
+            Some("shared" | "rshared") if self.container.is_privileged() => Some("Bidirectional"),
+            Some("shared" | "rshared") => {
+                options.note(
+                    "propagation",
+                    "mounts that the container makes only reach the node if it is privileged",
+                );
+                Some("HostToContainer")
+            }
+            Some("slave" | "rslave") => Some("HostToContainer"),
+            _ => None,
+        };
+        set(mount, "mountPropagation", propagation);
+        if options.take("selinux").is_some() {
+            options.note(
+                "selinux",
+                "files are not relabelled, so a node with SELinux may deny access to them",
+            );
+        }
+        Ok(json!({"hostPath": source}))
+    }
+
+    /// Mounts a config or secret.
+    fn file(&mut self, mut keys: Mapping<'_>, section: &'static str, folder: &str) -> Result<()> {
+        let key = keys.text("source")?.context("source is missing")?;
+        let target = keys.text("target")?.unwrap_or_else(|| key.clone());
+        let folder = if target.starts_with('/') { "" } else { folder };
+        let path = clean(&format!("{folder}/{target}"));
+        let mut mount = json!({"mountPath": path, "readOnly": true});
+        let found = self.shared.files.get(&(section, key.clone()));
+        let source = match found.with_context(|| format!("{key:?} is not defined"))? {
+            File::HostPath(path) => json!({"hostPath": {"path": path}}),
+            File::Object { name, mode } => {
+                let given = keys
+                    .text("mode")?
+                    .map(|text| u32::from_str_radix(&text, 8))
+                    .transpose();
+                let mut mode = given
+                    .context("invalid mode: expected an octal number")?
+                    .unwrap_or(*mode)
+                    & 0o777;
+                let ids = [keys.text("uid")?, keys.text("gid")?];
+                if ids.iter().flatten().any(|id| id != "0") {
+                    mode |= 0o444;
+                    keys.note("uid", format!("{path} belongs to root instead, and all users of the container can read it"));
+                }
+                mount["subPath"] = FILE_KEY.into();
+                let items = json!([{"key": FILE_KEY, "path": FILE_KEY, "mode": mode}]);
+                match section {
+                    "configs" => json!({"configMap": {"name": name, "items": items}}),
+                    _ => json!({"secret": {"secretName": name, "items": items}}),
+                }
+            }
+        };
+        keys.finish();
+        self.add(source, mount);
+        Ok(())
+    }
 }

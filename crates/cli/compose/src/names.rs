@@ -1,8 +1,15 @@
-//! Names of objects: prefixed with the project's name, except for external ones.
+//! Names of objects, and the labels and annotations that tie them to a project.
 
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_client::json::text;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+
+use crate::cluster::Existing;
+
+/// Label of the service that an object is part of.
+pub const NAME: &str = "app.kubernetes.io/name";
 /// Label of the project that an object is part of.
 pub const PART_OF: &str = "app.kubernetes.io/part-of";
 /// The label with the tool that has created an object. Charts and operators also set the label above, so an object only belongs
@@ -10,6 +17,13 @@ pub const PART_OF: &str = "app.kubernetes.io/part-of";
 pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 /// The value of that label.
 pub const MANAGER: &str = "kontiki-compose";
+/// Annotation with the project's name as Compose spells it. Objects of earlier versions lack it.
+pub const PROJECT: &str = "kontiki.io/compose-project";
+
+/// The suffixes of the Services for ports with a number of their own, and for ports that get any free number.
+pub const PUBLISHED: &str = "-published";
+pub const EPHEMERAL: &str = "-ephemeral";
+const MAX_LABEL_BYTES: usize = 63;
 
 /// Converts text to a DNS label: at most 63 lower-case letters, digits and dashes.
 pub fn name(text: &str) -> String {
@@ -18,27 +32,101 @@ pub fn name(text: &str) -> String {
         .chars()
         .map(|c| if c.is_ascii_alphanumeric() { c } else { '-' })
         .collect();
-    let cut: String = dashed.trim_matches('-').chars().take(63).collect();
+    let cut: String = dashed
+        .trim_matches('-')
+        .chars()
+        .take(MAX_LABEL_BYTES)
+        .collect();
     cut.trim_end_matches('-').to_owned()
 }
 
-/// The project-wide context for resolving object names and relative paths.
-#[derive(Debug, Default)]
-pub struct ProjectContext {
-    pub project: String,
-    /// The folder that paths are relative to.
-    pub folder: PathBuf,
-    /// Explicit names from the file, by `SECTION.KEY`.
-    pub explicit: BTreeMap<String, String>,
+/// A hash that is the same in all versions, because names of objects contain it.
+pub fn hash(text: &str) -> u64 {
+    let digest = Sha256::digest(text);
+    let bytes = digest.iter().take(8);
+    bytes.fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
-impl ProjectContext {
-    /// The object name for a key of a top-level section, such as `data` in `volumes`.
-    pub fn object_name(&self, section: &str, key: &str) -> String {
-        let explicit = self.explicit.get(&format!("{section}.{key}"));
-        explicit
-            .cloned()
-            .unwrap_or_else(|| name(&format!("{}-{key}", self.project)))
+/// Like [`name`], but different for different texts, and with room for the suffix of a Service.
+pub fn unique_name(text: &str) -> String {
+    let start: String = name(text).chars().take(44).collect();
+    name(&format!("{start}-{:08x}", hash(text) >> 32))
+}
+
+/// A different DNS label for each key. Of `a-b` and `a_b`, the one that needs no change keeps its name.
+pub fn distinct<'a>(
+    keys: impl IntoIterator<Item = &'a String>,
+    text_of: impl Fn(&str) -> String,
+) -> BTreeMap<String, String> {
+    let mut keys: Vec<&String> = keys.into_iter().collect();
+    keys.sort_by_key(|key| (name(key) != **key, *key));
+    let mut taken = BTreeSet::from([String::new()]);
+    let named = keys.into_iter().map(|key| {
+        let text = text_of(key);
+        let plain = Some(name(&text)).filter(|plain| taken.insert(plain.clone()));
+        (key.clone(), plain.unwrap_or_else(|| unique_name(&text)))
+    });
+    named.collect()
+}
+
+pub fn name_of(object: &Value) -> &str {
+    text(&object["metadata"]["name"])
+}
+
+pub fn label_of<'a>(object: &'a Value, label: &str) -> &'a str {
+    text(&object["metadata"]["labels"][label])
+}
+
+pub fn is_workload(object: &Value) -> bool {
+    matches!(text(&object["kind"]), "Deployment" | "DaemonSet" | "Job")
+}
+
+/// The names of a project.
+pub struct Names<'a> {
+    /// As Compose spells it.
+    pub project: String,
+    /// The value of [`PART_OF`].
+    pub label: String,
+    /// The value of [`NAME`] for each service, which is also the name of its container.
+    pub services: BTreeMap<String, String>,
+    pub existing: &'a Existing,
+}
+
+impl Names<'_> {
+    pub fn metadata(&self, name: &str) -> Value {
+        json!({
+            "name": name,
+            "labels": {PART_OF: self.label, MANAGED_BY: MANAGER},
+            "annotations": {PROJECT: self.project},
+        })
+    }
+
+    /// The name of a service's workload and headless Service: the one that it has already, or else its own, unless that is
+    /// taken in the namespace.
+    pub fn workload(&self, service: &str) -> String {
+        let label = &self.services[service];
+        let is_usable = |name: &str| {
+            let is_free =
+                |suffix: &str| !self.existing.foreign.contains(&format!("{name}{suffix}"));
+            name.starts_with(|c: char| c.is_ascii_lowercase())
+                && name.len() + PUBLISHED.len() <= MAX_LABEL_BYTES
+                && ["", PUBLISHED, EPHEMERAL].into_iter().all(is_free)
+        };
+        let is_of_other_service = |name: &str| {
+            let stem = name
+                .strip_suffix(PUBLISHED)
+                .or(name.strip_suffix(EPHEMERAL));
+            let mut others = self.services.values().filter(|other| *other != label);
+            others.any(|other| other == name || Some(other.as_str()) == stem)
+        };
+        let current = self.existing.own.iter();
+        let current = current.filter(|it| is_workload(it) && label_of(it, NAME) == label);
+        let prefixed = name(&format!("{}-{label}", self.label));
+        let mut candidates = current.map(name_of).chain([label.as_str(), &prefixed]);
+        match candidates.find(|name| is_usable(name) && !is_of_other_service(name)) {
+            Some(name) => name.to_owned(),
+            None => unique_name(&format!("svc-{}-{label}", self.label)),
+        }
     }
 }
 
@@ -47,14 +135,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_valid_dns_labels() {
+    fn names_are_distinct_dns_labels() {
         assert_eq!(name("My_App.web-"), "my-app-web");
-        let names = ProjectContext {
-            project: "shop".into(),
-            explicit: [("volumes.old".to_owned(), "kept".to_owned())].into(),
-            ..ProjectContext::default()
-        };
-        assert_eq!(names.object_name("volumes", "old"), "kept");
-        assert_eq!(names.object_name("volumes", "db_data"), "shop-db-data");
+        let keys = ["a_b", "a-b", "_"].map(String::from);
+        let names = distinct(&keys, str::to_owned);
+        assert_eq!(names["a-b"], "a-b");
+        assert!(names["a_b"].starts_with("a-b-") && !names["_"].is_empty());
+        // The start of SHA-256's well-known digest of "abc".
+        assert_eq!(unique_name("abc"), "abc-ba7816bf");
     }
 }

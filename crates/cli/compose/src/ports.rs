@@ -1,197 +1,191 @@
-//! Ports: `8080:80`, ranges, protocols, and the long form.
+//! Published ports. Those for all addresses are in a Service of type LoadBalancer, or of type NodePort if any number will do.
+//! Those for one address, such as 127.0.0.1, are host ports, which no other address or node opens.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::ops::RangeInclusive;
 
 use anyhow::{Context, Result, bail};
 use serde_json::{Value, json};
 
-use super::mapping::{Mapping, scalar};
+use crate::container::declare_port;
+use crate::mapping::Mapping;
+use crate::names::hash;
+use crate::pod::{Container, Pod};
 
-/// Maximum number of ports in a range.
-const MAX_RANGE: u32 = 1024;
+/// Each port of a Service uses up one of the cluster's NodePorts. A service with more ports gets host ports.
+const MAX_SERVICE_PORTS: usize = 128;
+/// More host ports would exceed the size of an object.
+const MAX_PORTS: usize = 2048;
+/// The numbers for host ports that the file leaves open. Linux does not use them for outgoing connections.
+const FREE_PORTS: RangeInclusive<u16> = 61_000..=65_535;
 
-/// One port of a service.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Port {
-    /// The container port.
-    pub target: u16,
+struct Port {
+    target: u16,
     /// `TCP`, `UDP` or `SCTP`.
-    pub protocol: String,
-    /// The port on the nodes; `None` if only other services can reach it.
-    pub published: Option<u16>,
+    protocol: String,
+    /// `None` for any free number.
+    published: Option<u16>,
+    /// `None` for all addresses.
+    address: Option<IpAddr>,
 }
 
-impl Port {
-    pub fn to_container_port(&self) -> Value {
-        json!({"containerPort": self.target, "protocol": self.protocol})
-    }
-
-    /// The Service port, if it is published.
-    pub fn to_service_port(&self) -> Option<Value> {
-        let port = self.published?;
-        let name = format!("{}-{port}", self.protocol.to_ascii_lowercase());
-        Some(
-            json!({"name": name, "port": port, "protocol": self.protocol, "targetPort": self.target}),
-        )
-    }
+/// The ports of a service's Services, by their names.
+#[derive(Default)]
+pub struct ServicePorts {
+    pub published: BTreeMap<String, Value>,
+    pub ephemeral: BTreeMap<String, Value>,
 }
 
-/// Takes `ports` and `expose` of a service.
-pub fn take(service: &mut Mapping<'_>) -> Result<Vec<Port>> {
+/// Consumes `ports` and `expose`. `seed` is unique to the service.
+pub fn take(
+    service: &mut Mapping<'_>,
+    seed: &str,
+    container: &mut Container,
+    pod: &mut Pod,
+) -> Result<ServicePorts> {
     let mut ports = Vec::new();
-    for (key, publishes) in [("ports", true), ("expose", false)] {
-        let path_in_file = service.path(key);
-        for item in service.list(key) {
-            let found = match item {
-                Value::Object(_) => {
-                    parse_long(Mapping::new(&path_in_file, item, service.warnings)?)
-                }
-                item => parse_short(&scalar(&item)?, publishes, service, &path_in_file),
-            };
-            ports.extend(found.with_context(|| path_in_file.clone())?);
+    for keys in service.mappings("ports")? {
+        ports.push(parse(keys).with_context(|| service.path("ports"))?);
+    }
+    if pod.is_on_host_network() && !ports.is_empty() {
+        service.note("ports", "they are ignored, as by Docker: on the host's network, every port that the service opens is open on its node");
+        ports.clear();
+    }
+    if ports.len() > MAX_PORTS {
+        service.note(
+            "ports",
+            format!("only the first {MAX_PORTS} are published; use `network_mode: host` for more"),
+        );
+        ports.truncate(MAX_PORTS);
+    }
+    let are_many = ports.len() > MAX_SERVICE_PORTS;
+    if are_many {
+        service.note("ports", format!("with more than {MAX_SERVICE_PORTS}, they are only open on the node that runs the service"));
+    }
+    let (on_host, in_services): (Vec<_>, Vec<_>) = ports
+        .iter()
+        .partition(|port| are_many || port.address.is_some());
+    for port in on_host {
+        pod.is_exclusive = true;
+        publish_on_host(service, seed, port, container);
+    }
+    let mut found = ServicePorts::default();
+    for Port {
+        target,
+        protocol,
+        published,
+        ..
+    } in in_services
+    {
+        declare_port(
+            container,
+            json!({"containerPort": target, "protocol": protocol}),
+        );
+        let (ports, port) = match published {
+            Some(port) => (&mut found.published, port),
+            None => (&mut found.ephemeral, target),
+        };
+        let name = format!("{}-{port}", protocol.to_ascii_lowercase());
+        let entry = json!({"name": name, "port": port, "protocol": protocol, "targetPort": target});
+        if *ports.entry(name).or_insert_with(|| entry.clone()) != entry {
+            service.note(
+                "ports",
+                format!("{port} is published twice, and does not lead to {target}"),
+            );
         }
     }
-    ports.sort();
-    ports.dedup();
-    Ok(ports)
-}
-
-fn parse_long(mut keys: Mapping<'_>) -> Result<Vec<Port>> {
-    let target = keys.text("target")?.context("target is missing")?;
-    let published = keys.text("published")?;
-    let host = keys.text("host_ip")?;
-    let protocol = keys.text("protocol")?;
-    keys.skip(&["mode", "name", "app_protocol"]);
-    let (targets, protocol) = (range(&target)?, parse_protocol(protocol.as_deref())?);
-    let published = published.map_or_else(|| Ok(targets.clone()), |text| range(&text))?;
-    let publishes = is_publishable(host.as_deref(), &keys, &keys.path_in_file);
-    keys.finish();
-    zip_ranges(&targets, &published, &protocol, publishes)
-}
-
-/// `[HOST:][PUBLISHED:]TARGET[/PROTOCOL]`.
-fn parse_short(
-    text: &str,
-    publishes: bool,
-    service: &Mapping<'_>,
-    path_in_file: &str,
-) -> Result<Vec<Port>> {
-    let (text, protocol) = match text.split_once('/') {
-        Some((text, protocol)) => (text, Some(protocol)),
-        None => (text, None),
-    };
-    let (before, target) = match text.rsplit_once(':') {
-        Some((before, target)) => (Some(before), target),
-        None => (None, text),
-    };
-    let before = before.unwrap_or_default();
-    let (host, published) = before.rsplit_once(':').unwrap_or(("", before));
-    let targets = range(target)?;
-    let published = if published.is_empty() {
-        targets.clone()
-    } else {
-        range(published)?
-    };
-    let publishes = publishes && is_publishable(Some(host), service, path_in_file);
-    zip_ranges(&targets, &published, &parse_protocol(protocol)?, publishes)
-}
-
-/// Whether a port may be published. One that is bound to loopback must not become reachable from other machines.
-fn is_publishable(host: Option<&str>, keys: &Mapping<'_>, path_in_file: &str) -> bool {
-    let host = host.unwrap_or_default().trim_matches(['[', ']']);
-    if host == "localhost" || host == "::1" || host.starts_with("127.") {
-        keys.warnings.push(format!(
-            "{path_in_file}: a port on {host} is not published; use `kubectl port-forward` to reach it"
-        ));
-        return false;
+    // These only document ports: other services can connect to any.
+    for text in service.strings("expose")? {
+        let (number, protocol) = text.split_once('/').unwrap_or((&text, "tcp"));
+        if let (Ok(number @ 1..), Ok(protocol)) = (number.parse::<u16>(), parse_protocol(protocol))
+            && !pod.is_on_host_network()
+        {
+            declare_port(
+                container,
+                json!({"containerPort": number, "protocol": protocol}),
+            );
+        }
     }
-    if !matches!(host, "" | "0.0.0.0" | "::") {
-        keys.warnings.push(format!(
-            "{path_in_file}: the address {host} is ignored: ports are published on all nodes"
-        ));
-    }
-    true
+    Ok(found)
 }
 
-fn zip_ranges(
-    targets: &[u16],
-    published: &[u16],
-    protocol: &str,
-    publishes: bool,
-) -> Result<Vec<Port>> {
-    if targets.len() != published.len() {
-        bail!("the published and the target port range must have the same length");
-    }
-    let pairs = targets.iter().zip(published);
-    let ports = pairs.map(|(target, published)| Port {
-        target: *target,
-        protocol: protocol.to_owned(),
-        published: publishes.then_some(*published),
+fn publish_on_host(service: &Mapping<'_>, seed: &str, port: &Port, container: &mut Container) {
+    let Port {
+        target, protocol, ..
+    } = port;
+    let number = port.published.unwrap_or_else(|| {
+        let offset = hash(&format!("{seed}/{target}")) % FREE_PORTS.len() as u64;
+        FREE_PORTS.start() + offset as u16
     });
-    Ok(ports.collect())
-}
-
-fn parse_protocol(text: Option<&str>) -> Result<String> {
-    let protocol = text.unwrap_or("tcp").to_ascii_uppercase();
-    if !["TCP", "UDP", "SCTP"].contains(&protocol.as_str()) {
-        bail!("invalid protocol {protocol:?}: expected TCP, UDP or SCTP");
+    let mut entry = json!({"containerPort": target, "protocol": protocol, "hostPort": number});
+    match port.address {
+        Some(ip) if ip.is_ipv6() && ip.is_loopback() => {
+            return service.note(
+                "ports",
+                format!("[{ip}]:{number} is not published; use 127.0.0.1"),
+            );
+        }
+        Some(ip) => {
+            if !ip.is_loopback() {
+                service.note("ports", format!("ports on {ip} are only open if the node that runs the service has that address"));
+            }
+            entry["hostIP"] = json!(ip);
+        }
+        None => {}
     }
-    Ok(protocol)
+    if !declare_port(container, entry) {
+        let at = port
+            .address
+            .map(|ip| format!(" on {ip}"))
+            .unwrap_or_default();
+        service.note(
+            "ports",
+            format!(
+                "{number}{at} is not published, because {target} already has a port on its node"
+            ),
+        );
+    }
 }
 
-fn range(text: &str) -> Result<Vec<u16>> {
-    let port = |text: &str| {
+fn parse(mut keys: Mapping<'_>) -> Result<Port> {
+    let number = |text: &str| {
         text.parse::<u16>()
-            .ok()
-            .filter(|port| *port > 0)
             .with_context(|| format!("invalid port {text:?}"))
     };
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    let (first, last) = (port(first)?, port(last)?);
-    if last < first || u32::from(last - first) >= MAX_RANGE {
-        bail!(
-            "invalid port range {text:?}: expected an ascending range of at most {MAX_RANGE} ports"
-        );
+    let target = number(&keys.text("target")?.context("target is missing")?)?;
+    if target == 0 {
+        bail!("invalid port 0");
     }
-    Ok((first..=last).collect())
+    // Of a range, Docker takes the first free number.
+    let published = keys.text("published")?;
+    let published = published.as_deref().and_then(|text| text.split('-').next());
+    let published = published
+        .filter(|text| !text.is_empty())
+        .map(number)
+        .transpose()?;
+    let address = keys
+        .text("host_ip")?
+        .filter(|text| !text.is_empty())
+        .map(|text| {
+            let ip = text.trim_matches(['[', ']']).parse::<IpAddr>();
+            ip.with_context(|| format!("invalid address {text:?}"))
+        });
+    let protocol = parse_protocol(keys.text("protocol")?.as_deref().unwrap_or("tcp"))?;
+    keys.skip(&["mode", "name", "app_protocol"]);
+    keys.finish();
+    Ok(Port {
+        target,
+        protocol,
+        published: published.filter(|port| *port > 0),
+        address: address.transpose()?.filter(|ip| !ip.is_unspecified()),
+    })
 }
 
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::mapping::Warnings;
-
-    fn ports(value: Value) -> Result<Vec<(u16, String, Option<u16>)>> {
-        let warnings = Warnings::default();
-        let mut keys = Mapping::new("services.web", json!({"ports": value}), &warnings)?;
-        let ports = take(&mut keys)?.into_iter();
-        Ok(ports
-            .map(|it| (it.target, it.protocol, it.published))
-            .collect())
+fn parse_protocol(text: &str) -> Result<String> {
+    let protocol = text.to_ascii_uppercase();
+    if !["TCP", "UDP", "SCTP"].contains(&protocol.as_str()) {
+        bail!("invalid protocol {text:?}: expected tcp, udp or sctp");
     }
-
-    #[test]
-    fn parses_short_and_long_syntax() {
-        let tcp = |target, published| (target, "TCP".to_owned(), published);
-        assert_eq!(ports(json!(["8080:80"])).unwrap(), [tcp(80, Some(8080))]);
-        assert_eq!(ports(json!([80])).unwrap(), [tcp(80, Some(80))]);
-        assert_eq!(
-            ports(json!(["127.0.0.1:8080:80"])).unwrap(),
-            [tcp(80, None)]
-        );
-        assert_eq!(ports(json!(["[::1]:8080:80"])).unwrap(), [tcp(80, None)]);
-        let two = [tcp(80, Some(9000)), tcp(81, Some(9001))];
-        assert_eq!(ports(json!(["9000-9001:80-81"])).unwrap(), two);
-        let long = json!([{"target": 53, "published": "5353", "protocol": "udp", "mode": "host"}]);
-        assert_eq!(ports(long).unwrap(), [(53, "UDP".to_owned(), Some(5353))]);
-        for bad in [
-            json!(["x"]),
-            json!(["1-2:3"]),
-            json!(["0"]),
-            json!(["80/http"]),
-            json!([{}]),
-        ] {
-            assert!(ports(bad.clone()).is_err(), "{bad}");
-        }
-    }
+    Ok(protocol)
 }

@@ -1,96 +1,156 @@
-//! Information about services for users: why one does not start, and at which addresses it is published.
+//! Waits for services, and tells users why one does not start.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use kontiki_client::json::{items, text};
-use kontiki_client::objects::ObjectClient;
+use anyhow::{Result, bail};
+use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::pod_problems;
+use kontiki_io::output::Progress;
 use serde_json::Value;
 
-use super::names::PART_OF;
+use crate::cluster::Cluster;
+use crate::names::{NAME, PART_OF, label_of};
+use crate::service::Condition;
 
-/// The number of attempts to read a Service's address, which it gets shortly after its creation.
-const MAX_POLLS: usize = 10;
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Problems of pods are reported once in this many polls, so that those of a moment are not.
+const POLLS_PER_REPORT: usize = 15;
 
-/// The problems of a service's pods that have been reported.
-#[derive(Default)]
-pub struct ReportedProblems(BTreeSet<String>);
-
-impl ReportedProblems {
-    /// Returns new problems, or none if the pods cannot be read.
-    pub async fn new_problems(
-        &mut self,
-        objects: &ObjectClient,
-        workload: &Value,
-        namespace: &str,
-    ) -> Vec<String> {
-        let labels = &workload["metadata"]["labels"];
-        let selector = ["app.kubernetes.io/name", PART_OF]
-            .map(|label| format!("{label}%3D{}", text(&labels[label])))
-            .join(",");
-        let path = format!("/api/v1/namespaces/{namespace}/pods?labelSelector={selector}");
-        let list = objects.get(&path).await.ok().flatten().unwrap_or_default();
-        items(&list["items"])
-            .iter()
-            .filter(|pod| pod["metadata"]["deletionTimestamp"].is_null())
-            .flat_map(|pod| pod_problems::describe(pod, &[]))
-            .filter(|line| !line.ends_with(pod_problems::NOT_READY))
-            .filter(|line| self.0.insert(line.clone()))
-            .collect()
-    }
-}
-
-/// `HOST:PORT` of each port that a Service publishes on the nodes.
-pub async fn published(objects: &ObjectClient, service: &Value, namespace: &str) -> Vec<String> {
-    let Ok(path) = objects.path_of(service, namespace) else {
-        return Vec::new();
-    };
-    for _ in 0..MAX_POLLS {
-        let found = objects.get(&path).await.ok().flatten().unwrap_or_default();
-        let addresses = addresses(&found);
-        if !addresses.is_empty() {
-            return addresses;
+/// Waits until a workload has met a condition, and reports problems of its pods in the meantime.
+pub async fn wait(
+    cluster: &Cluster,
+    progress: &mut Progress,
+    (name, workload): (&str, &Value),
+    condition: Condition,
+    timeout: Duration,
+) -> Result<()> {
+    let path = cluster.path(workload)?;
+    let mut reported = BTreeSet::new();
+    let reached = async {
+        for n_polls in 1.. {
+            let Some(object) = cluster.objects.get(&path).await? else {
+                bail!("{name} was deleted while waiting for it");
+            };
+            if condition != Condition::Started && true_condition(&object, "Failed").is_some() {
+                bail!("{name} has failed: see `kontiki compose logs {name}`");
+            }
+            let mut pods = cluster.pods(workload).await?;
+            pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+            if has_reached(&object, &pods, condition) {
+                break;
+            }
+            if n_polls % POLLS_PER_REPORT == 0 {
+                let new = pods
+                    .iter()
+                    .flat_map(problems)
+                    .filter(|it| reported.insert(it.clone()));
+                new.for_each(|line| progress.note(&line));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        Ok(())
+    };
+    match tokio::time::timeout(timeout, reached).await {
+        Ok(reached) => reached,
+        Err(_) => bail!(
+            "{name} is not {} after {} s: see `kubectl describe pods -n {} -l {NAME}={},{PART_OF}={}`",
+            match condition {
+                Condition::Started => "running",
+                Condition::Healthy => "ready",
+                Condition::Completed => "complete",
+            },
+            timeout.as_secs(),
+            cluster.namespace,
+            label_of(workload, NAME),
+            label_of(workload, PART_OF),
+        ),
     }
-    Vec::new()
 }
 
-fn addresses(service: &Value) -> Vec<String> {
-    let Some(ip) = service["status"]["loadBalancer"]["ingress"][0]["ip"].as_str() else {
-        return Vec::new();
+fn problems(pod: &Value) -> Vec<String> {
+    let mut lines = pod_problems::describe(pod, &[]);
+    lines.retain(|line| !line.ends_with(pod_problems::NOT_READY));
+    lines.extend(why_unscheduled(pod).map(|why| format!("no node can run it: {why}")));
+    lines
+}
+
+pub fn why_unscheduled(pod: &Value) -> Option<&str> {
+    let mut conditions = items(&pod["status"]["conditions"]).iter();
+    let found = conditions.find(|it| it["type"] == "PodScheduled" && it["status"] == "False");
+    found.map(|it| text(&it["message"]))
+}
+
+fn has_started(pod: &Value) -> bool {
+    let statuses = items(&pod["status"]["containerStatuses"]);
+    let has_run = |it: &Value| {
+        let states = [
+            &it["state"]["running"],
+            &it["state"]["terminated"],
+            &it["lastState"]["terminated"],
+        ];
+        states.into_iter().any(Value::is_object)
     };
-    let host = if ip.contains(':') {
-        format!("[{ip}]")
+    !statuses.is_empty() && statuses.iter().all(has_run)
+}
+
+fn has_reached(object: &Value, pods: &[Value], condition: Condition) -> bool {
+    let status = &object["status"];
+    let number = |field: &str| status[field].as_u64().unwrap_or(0);
+    let started = pods.iter().filter(|pod| has_started(pod)).count() as u64;
+    if object["kind"] == "Job" {
+        let desired = object["spec"]["completions"].as_u64().unwrap_or(1);
+        return match condition {
+            Condition::Started => started >= desired || true_condition(object, "Failed").is_some(),
+            Condition::Healthy => number("ready") + number("succeeded") >= desired,
+            Condition::Completed => true_condition(object, "Complete").is_some(),
+        };
+    }
+    let (all, updated, available, desired) = match object["kind"].as_str() {
+        Some("DaemonSet") => (
+            number("currentNumberScheduled"),
+            number("updatedNumberScheduled"),
+            number("numberAvailable"),
+            number("desiredNumberScheduled"),
+        ),
+        _ => (
+            number("replicas"),
+            number("updatedReplicas"),
+            number("availableReplicas"),
+            object["spec"]["replicas"].as_u64().unwrap_or(1),
+        ),
+    };
+    let is_observed = status["observedGeneration"] == object["metadata"]["generation"];
+    let reached = if condition == Condition::Started {
+        started
     } else {
-        ip.to_owned()
+        available
     };
-    let address = |port: &Value| format!("{host}:{}", port["port"]);
-    items(&service["spec"]["ports"])
-        .iter()
-        .map(address)
-        .collect()
+    // While old pods remain, they may be the ones that run.
+    is_observed && all == updated && updated.min(reached) >= desired
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
-    use super::addresses;
+    use super::*;
 
     #[test]
-    fn a_service_is_published_at_its_first_address() {
-        let service = |ip: &str| {
-            json!({"spec": {"ports": [{"port": 80}, {"port": 443}]},
-                "status": {"loadBalancer": {"ingress": [{"ip": ip}]}}})
-        };
-        assert_eq!(
-            addresses(&service("192.0.2.1")),
-            ["192.0.2.1:80", "192.0.2.1:443"]
-        );
-        assert_eq!(addresses(&service("fd00::1"))[0], "[fd00::1]:80");
-        assert!(addresses(&json!({"status": {}})).is_empty());
+    fn a_deployment_meets_conditions_with_its_new_pods() {
+        let running = [json!({"status": {"containerStatuses": [{"state": {"running": {}}}]}})];
+        let pulling = [json!({"status": {"containerStatuses": [{"state": {"waiting": {}}}]}})];
+        for (all, available, pods, expected) in [
+            (2, 1, &running, [false, false]),
+            (1, 0, &pulling, [false, false]),
+            (1, 0, &running, [true, false]),
+            (1, 1, &running, [true, true]),
+        ] {
+            let found = json!({"kind": "Deployment", "metadata": {"generation": 2}, "spec": {"replicas": 1},
+                "status": {"observedGeneration": 2, "replicas": all, "updatedReplicas": 1, "availableReplicas": available}});
+            let reached =
+                [Condition::Started, Condition::Healthy].map(|it| has_reached(&found, pods, it));
+            assert_eq!(reached, expected, "{found}");
+        }
     }
 }

@@ -3,229 +3,238 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
-use kontiki_io::files;
-use serde_json::{Value, json};
+use kontiki_client::json::items;
+use serde_json::{Map, Value, json};
 
-use super::load::Loaded;
-use super::mapping::{Mapping, Warnings};
-use super::names::{MANAGED_BY, MANAGER, PART_OF, ProjectContext, name};
-use super::service::{self, Condition, Service};
-use super::units::bytes;
+use crate::cluster::Existing;
+use crate::load::Loaded;
+use crate::mapping::{Mapping, Warnings};
+use crate::names::{Names, distinct, name_of};
+use crate::service::{Condition, Converter, Service};
+use crate::workload::{RECORD, mounted};
+use crate::{mounts, networks, shared};
 
-/// The size of a volume without `x-size`.
-const DEFAULT_VOLUME_SIZE: &str = "1Gi";
+/// Label of the pods that have to run on one node; its value is the project's label.
+const TOGETHER: &str = "kontiki.io/compose-together";
 
 /// A converted project.
 #[derive(Debug)]
 pub struct Project {
-    /// Its name, which all its objects carry as `app.kubernetes.io/part-of`.
-    pub name: String,
     /// Claims, ConfigMaps and Secrets.
     pub shared: Vec<Value>,
     /// The services, in the order of their dependencies.
-    pub services: Vec<Service>,
+    pub(crate) services: Vec<Service>,
+    /// The labels of the services that are in the file, but are left alone because of profiles or the command line.
+    pub(crate) untouched: BTreeSet<String>,
+    /// The kinds and names of objects that have to exist already.
+    pub(crate) external: Vec<(&'static str, String)>,
+    /// Why configs and secrets have no object: their files or variables do not exist.
+    pub missing: Vec<String>,
 }
 
 impl Project {
+    pub(crate) fn objects(&self) -> impl Iterator<Item = &Value> {
+        let services = self.services.iter();
+        let own = services.flat_map(|it| [&it.workload].into_iter().chain(&it.services));
+        self.shared.iter().chain(own)
+    }
+
     /// All objects as YAML documents.
     pub fn to_yaml(&self) -> Result<String> {
-        let documents: Vec<String> = self
-            .shared
-            .iter()
-            .chain(self.services.iter().flat_map(|service| &service.objects))
-            .map(serde_saphyr::to_string)
-            .collect::<Result<_, _>>()?;
-        Ok(documents.join("---\n"))
+        let documents = self.objects().map(serde_saphyr::to_string);
+        Ok(documents.collect::<Result<Vec<_>, _>>()?.join("---\n"))
+    }
+
+    /// Leaves out all services but the named ones and, if asked, those that they depend on. No names mean all services.
+    pub fn select(&mut self, names: &[String], with_dependencies: bool) {
+        if names.is_empty() {
+            return;
+        }
+        let mut wanted = names.to_vec();
+        for service in std::mem::take(&mut self.services).into_iter().rev() {
+            if wanted.iter().any(|name| service.runs(name)) {
+                let after = service.after.iter().filter(|_| with_dependencies);
+                wanted.extend(after.map(|it| it.service.clone()));
+                self.services.insert(0, service);
+            } else {
+                self.untouched.extend(service.record.services.into_keys());
+            }
+        }
     }
 }
 
-/// Converts a loaded project. Its name is `project_name`, or else the name in the file, or else the folder's.
-pub fn convert(
-    loaded: Loaded,
-    project_name: Option<&str>,
-    profiles: &[String],
-    warnings: &Warnings,
-) -> Result<Project> {
-    let Loaded {
-        folder,
-        document,
-        variables,
-    } = loaded;
-    let mut file = Mapping::new("", document, warnings)?;
-    let in_file = file.text("name")?;
-    let folder_name = folder
-        .file_name()
-        .map(|name| name.to_string_lossy().into_owned());
-    let project = project_name.map(str::to_owned).or(in_file).or(folder_name);
-    let mut names = ProjectContext {
-        project: name(&project.unwrap_or_default()),
-        folder,
-        explicit: BTreeMap::new(),
+/// Converts a loaded project. `existing` describes the namespace that it is for.
+pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Result<Project> {
+    let mut document = loaded.document;
+    let mut services = document["services"].take();
+    let order = start_order(&mut services, warnings)?;
+    let names = Names {
+        project: loaded.name,
+        label: existing.label.clone(),
+        services: distinct(order.iter().chain(loaded.disabled.keys()), str::to_owned),
+        existing,
     };
-    if names.project.is_empty() {
-        bail!("the project has no name; specify one with --project-name");
-    }
-    let mut shared = Vec::new();
-    for section in ["volumes", "configs", "secrets"] {
-        for (key, entry) in file.entries(section)? {
-            shared.extend(shared_object(section, &key, entry, &mut names, &variables)?);
-        }
-    }
-    file.skip(&["version", "networks"]);
-    let services = services(&mut file, &names, &variables, profiles)?;
+    let secrets = document["secrets"].clone();
+    let mut file = Mapping::new("", document, warnings)?;
+    let mut converter = Converter {
+        names: &names,
+        shared: shared::take(&mut file, &names)?,
+        networks: networks::declared(&mut file)?,
+        secrets,
+        awaited: awaited(&services),
+    };
+    file.skip(&["name", "version"]);
     file.finish();
+    // The service in whose pod each service runs.
+    let mut hosts: BTreeMap<&String, &String> = BTreeMap::new();
+    for name in &order {
+        mounts::inherit(&mut services, name);
+        let host = networks::host_of(&services[name]);
+        let host = host.and_then(|host| hosts.get(&host.to_owned()).copied());
+        hosts.insert(name, host.unwrap_or(name));
+    }
+    note_shared_network(&services, warnings);
+    let mut keys =
+        |name: &String| Mapping::new(format!("services.{name}"), services[name].take(), warnings);
+    let mut converted = Vec::new();
+    for name in order.iter().filter(|name| hosts[name] == *name) {
+        let guests = order.iter().filter(|it| *it != name && hosts[it] == name);
+        let guests = guests.map(|it| Ok((it.clone(), keys(it)?)));
+        let guests = guests.collect::<Result<_>>()?;
+        converted.push(converter.convert(name, keys(name)?, guests)?);
+    }
+    let mut services = ordered(converted, warnings);
+    note_restarts_and_health(&services, warnings);
+    let shared = converter.shared;
+    keep_together(&mut services, &shared.objects, &names.label);
+    let disabled = loaded.disabled.keys();
     Ok(Project {
-        services: ordered(services)?,
-        name: names.project,
-        shared,
+        shared: shared.objects,
+        services,
+        untouched: disabled.map(|name| names.services[name].clone()).collect(),
+        external: shared.external,
+        missing: shared.missing,
     })
 }
 
-/// The object for a volume, config or secret; `None` if it is external.
-fn shared_object(
-    section: &str,
-    key: &str,
-    mut entry: Mapping<'_>,
-    names: &mut ProjectContext,
-    variables: &BTreeMap<String, String>,
-) -> Result<Option<Value>> {
-    let is_external = entry.flag("external")? == Some(true);
-    if let Some(explicit) = entry.text("name")?.or(is_external.then(|| key.to_owned())) {
-        names
-            .explicit
-            .insert(format!("{section}.{key}"), name(&explicit));
-    }
-    if is_external {
-        entry.finish();
-        return Ok(None);
-    }
-    let size = entry.text("x-size")?;
-    let metadata = json!({
-        "name": names.object_name(section, key),
-        "labels": {PART_OF: names.project, MANAGED_BY: MANAGER},
-    });
-    if section == "volumes" {
-        entry.skip(&["labels"]);
-        entry.finish();
-        let size = match size {
-            Some(size) => bytes(&size)?.to_string(),
-            None => DEFAULT_VOLUME_SIZE.to_owned(),
-        };
-        return Ok(Some(
-            json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata,
-            "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}}),
-        ));
-    }
-    let (content, variable) = (entry.text("content")?, entry.text("environment")?);
-    let content = match (content, variable, entry.text("file")?) {
-        (Some(content), ..) => content,
-        (_, Some(variable), _) => {
-            let value = variables.get(&variable).cloned();
-            value.with_context(|| {
-                format!("{}: the variable {variable} is not set", entry.path_in_file)
-            })?
-        }
-        (.., Some(file)) => files::read_verbatim(&names.folder.join(file))?,
-        _ => bail!(
-            "{}: expected content, environment or file",
-            entry.path_in_file
-        ),
-    };
-    entry.skip(&["labels"]);
-    entry.finish();
-    Ok(Some(match section {
-        "configs" => json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata,
-            "data": {"content": content}}),
-        _ => {
-            use base64::Engine as _;
-            let content = base64::engine::general_purpose::STANDARD.encode(content);
-            json!({"apiVersion": "v1", "kind": "Secret", "metadata": metadata, "data": {"content": content}})
-        }
-    }))
+fn dependencies(service: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    service["depends_on"].as_object().into_iter().flatten()
 }
 
-fn services(
-    file: &mut Mapping<'_>,
-    names: &ProjectContext,
-    variables: &BTreeMap<String, String>,
-    profiles: &[String],
-) -> Result<Vec<Service>> {
-    let mut enabled = Vec::new();
-    let mut awaited = BTreeSet::new();
-    for (service, mut keys) in file.entries("services")? {
-        let own = keys.strings("profiles")?;
-        if !own.is_empty() && !own.iter().any(|it| profiles.contains(it)) {
-            continue;
-        }
-        for (other, condition) in service::dependencies(&mut keys.clone())? {
-            if condition == Condition::Completed {
-                awaited.insert(other);
-            }
-        }
-        enabled.push((service, keys));
-    }
-    if enabled.is_empty() {
-        bail!("the file defines no services");
-    }
-    let converted = enabled.into_iter().map(|(service, keys)| {
-        let is_awaited = awaited.contains(&service);
-        service::convert(&service, keys, names, variables, is_awaited)
-    });
-    converted.collect()
+fn awaited(services: &Value) -> BTreeSet<String> {
+    let all = services.as_object().into_iter().flat_map(Map::values);
+    let all = all.flat_map(dependencies);
+    let awaited = all.filter(|(_, entry)| entry["condition"] == "service_completed_successfully");
+    awaited.map(|(name, _)| name.clone()).collect()
 }
 
-/// Sorts services by their dependencies.
-fn ordered(mut waiting: Vec<Service>) -> Result<Vec<Service>> {
-    let names: BTreeSet<String> = waiting.iter().map(|it| it.name.clone()).collect();
-    for service in &mut waiting {
-        let (own, after) = (&service.name, &mut service.after);
-        if let Some((other, _)) = after.iter().find(|(other, _)| !names.contains(other)) {
-            bail!("services.{own}.depends_on: there is no service {other:?}");
+/// The names of the services that have containers, each after those that it depends on.
+fn start_order(services: &mut Value, warnings: &Warnings) -> Result<Vec<String>> {
+    let services = services.as_object_mut().filter(|all| !all.is_empty());
+    let services = services
+        .context("no service is enabled: the file defines none, or all need a --profile")?;
+    services.retain(|name, service| {
+        let is_provided = !service["provider"].is_null();
+        if is_provided {
+            warnings.push(format!("services.{name} is ignored: providers are not run, so the variables that they set are missing"));
+        }
+        !is_provided
+    });
+    let mut waiting: BTreeSet<&String> = services.keys().collect();
+    let mut order = Vec::new();
+    while !waiting.is_empty() {
+        let is_ready =
+            |name: &&String| dependencies(&services[*name]).all(|(it, _)| !waiting.contains(it));
+        let ready: Vec<&String> = waiting.iter().copied().filter(is_ready).collect();
+        if ready.is_empty() {
+            bail!("depends_on has a cycle among {waiting:?}");
+        }
+        for name in ready {
+            waiting.remove(name);
+            order.push(name.clone());
         }
     }
+    Ok(order)
+}
+
+/// Sorts converted services, and records their depth. Services that share a pod can depend on others in ways that no order
+/// satisfies.
+fn ordered(mut waiting: Vec<Service>, warnings: &Warnings) -> Vec<Service> {
     let mut ordered: Vec<Service> = Vec::new();
     while !waiting.is_empty() {
-        let is_done = |name: &str| ordered.iter().any(|it| it.name == name);
-        let next = waiting
-            .iter()
-            .position(|it| it.after.iter().all(|(other, _)| is_done(other)));
-        let Some(next) = next else {
-            let cycle: Vec<&str> = waiting.iter().map(|it| it.name.as_str()).collect();
-            bail!("depends_on has a cycle: {}", cycle.join(", "));
-        };
-        ordered.push(waiting.remove(next));
+        let is_waiting = |name: &str| waiting.iter().any(|it| it.runs(name));
+        let is_ready = |service: &Service| !service.after.iter().any(|it| is_waiting(&it.service));
+        let mut service = waiting.remove(waiting.iter().position(is_ready).unwrap_or(0));
+        for dependency in std::mem::take(&mut service.after) {
+            let other = &dependency.service;
+            if let Some(earlier) = ordered.iter().find(|it| it.runs(other)) {
+                service.record.depth = service.record.depth.max(earlier.record.depth + 1);
+                service.after.push(dependency);
+            } else if waiting.iter().any(|it| it.runs(other)) {
+                let name = &service.name;
+                warnings.push(format!("services.{name}: its pod does not wait for {other}, which depends on it in turn"));
+            }
+        }
+        service.workload["metadata"]["annotations"][RECORD] =
+            json!(service.record).to_string().into();
+        ordered.push(service);
     }
-    Ok(ordered)
+    ordered
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+/// Reports networks that are meant to keep services apart.
+fn note_shared_network(services: &Value, warnings: &Warnings) {
+    let all = services.as_object().into_iter().flat_map(Map::values);
+    let all: Vec<_> = all.filter_map(|it| it["networks"].as_object()).collect();
+    let are_apart =
+        |a: &Map<String, Value>, b: &Map<String, Value>| a.keys().all(|it| !b.contains_key(it));
+    if all.iter().any(|a| all.iter().any(|b| are_apart(a, b))) {
+        warnings.push("networks: services without a common network cannot resolve each other's names, but can reach each other's addresses; keep them apart with a NetworkPolicy");
+    }
+}
 
-    fn service(name: &str, after: &[&str]) -> Service {
-        Service {
-            name: name.to_owned(),
-            after: after
-                .iter()
-                .map(|it| ((*it).to_owned(), Condition::Started))
-                .collect(),
-            build: None,
-            objects: Vec::new(),
+fn note_restarts_and_health(services: &[Service], warnings: &Warnings) {
+    let restarted = services.iter().filter(|it| it.restarts_unasked);
+    let restarted: Vec<&str> = restarted.map(|it| it.name.as_str()).collect();
+    if !restarted.is_empty() {
+        let names = restarted.join(", ");
+        warnings.push(format!("unlike under Compose, a container is restarted when it exits, unless it has `restart: \"no\"` or `on-failure`: {names}"));
+    }
+    for service in services {
+        let after = services.iter().flat_map(|it| &it.after);
+        let mut after = after.filter(|it| it.condition == Condition::Healthy);
+        let containers = items(&service.workload["spec"]["template"]["spec"]["containers"]);
+        if containers.iter().all(|it| it["readinessProbe"].is_null())
+            && after.any(|it| service.runs(&it.service))
+        {
+            let name = &service.name;
+            warnings.push(format!("services.{name}: the image's HEALTHCHECK is not run, so others only wait for it to start; add a `healthcheck`"));
         }
     }
+}
 
-    #[test]
-    fn services_are_sorted_by_dependencies() {
-        let services = vec![
-            service("web", &["api"]),
-            service("api", &["db"]),
-            service("db", &[]),
-        ];
-        let ordered = ordered(services).unwrap();
-        let names: Vec<&str> = ordered.iter().map(|it| it.name.as_str()).collect();
-        assert_eq!(names, ["db", "api", "web"]);
-        let cycle = super::ordered(vec![service("a", &["b"]), service("b", &["a"])]);
-        assert!(cycle.unwrap_err().to_string().contains("cycle"));
-        assert!(super::ordered(vec![service("a", &["b"])]).is_err());
+/// A claim stays on the node of its first pod. If a service mounts two claims that other services have put on different nodes,
+/// it can run on neither, so the services that share such claims are kept on one node.
+fn keep_together(services: &mut [Service], shared: &[Value], label: &str) {
+    const CLAIM: &str = "PersistentVolumeClaim";
+    let own = shared.iter().filter(|it| it["kind"] == CLAIM).map(name_of);
+    let own: BTreeSet<&str> = own.collect();
+    let claims = services
+        .iter()
+        .map(|it| &mounted(&it.workload, CLAIM) & &own);
+    let claims: Vec<BTreeSet<&str>> = claims.collect();
+    let mut together = BTreeSet::new();
+    for (idx, several) in claims.iter().enumerate().filter(|(_, it)| it.len() > 1) {
+        for other in (0..claims.len()).filter(|it| *it != idx && !claims[*it].is_disjoint(several))
+        {
+            together.extend([idx, other]);
+        }
+    }
+    for idx in together {
+        let template = &mut services[idx].workload["spec"]["template"];
+        template["metadata"]["labels"][TOGETHER] = label.into();
+        let term = json!({"labelSelector": {"matchLabels": {TOGETHER: label}}, "topologyKey": "kubernetes.io/hostname"});
+        template["spec"]["affinity"]["podAffinity"] =
+            json!({"requiredDuringSchedulingIgnoredDuringExecution": [term]});
     }
 }

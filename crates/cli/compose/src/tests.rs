@@ -1,24 +1,224 @@
-//! Golden test: converts `tests/compose.yaml`, which uses every feature, and compares with `tests/objects.yaml`.
+//! Tests of the conversion. The golden test converts `tests/compose.yaml`, and compares with `tests/objects.yaml`.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use super::*;
+use kontiki_client::json::text;
+use kontiki_runtime::compose::{NETWORKS_ANNOTATION, POD_ANNOTATION};
+use serde_json::{Value, json};
+
+use crate::cluster::Existing;
+use crate::names::{PROJECT, name_of};
+use crate::*;
+
+fn convert_file(file: &Path, namespace: Vec<Value>) -> (Project, Vec<String>) {
+    let options = Options {
+        files: vec![file.to_owned()],
+        environment: Some([("HOME".into(), "/home/me".into())].into()),
+        ..Options::default()
+    };
+    let warnings = Warnings::default();
+    let loaded = load(&options, &warnings).unwrap();
+    let existing = Existing::new(&loaded.name, &loaded.former_name, namespace);
+    (
+        convert(loaded, &existing, &warnings).unwrap(),
+        warnings.into_vec(),
+    )
+}
+
+/// Converts a file in a folder of this name, for a namespace with these objects.
+fn converted_in(folder: &str, file: &str, namespace: Vec<Value>) -> (Project, Vec<String>) {
+    let root = tempfile::tempdir().unwrap();
+    let folder = root.path().join(folder);
+    std::fs::create_dir(&folder).unwrap();
+    std::fs::write(folder.join("compose.yaml"), file).unwrap();
+    convert_file(&folder.join("compose.yaml"), namespace)
+}
+
+/// The project `shop` with this file, and its notes.
+pub fn converted(file: &str) -> (Project, Vec<String>) {
+    converted_in("shop", file, Vec::new())
+}
+
+fn object_names(project: &Project) -> Vec<&str> {
+    project.objects().map(name_of).collect()
+}
+
+fn annotation(object: &Value, key: &str) -> Value {
+    serde_json::from_str(text(&object["metadata"]["annotations"][key])).unwrap()
+}
+
+fn template(project: &Project) -> &Value {
+    &project.services[0].workload["spec"]["template"]
+}
 
 #[test]
 fn conversion_matches_golden_file() {
     let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests"));
-    let warnings = Warnings::default();
-    let mut loaded = load(&[folder.join("compose.yaml")], &warnings).unwrap();
-    loaded.folder = PathBuf::from("/srv/shop");
-    let project = convert(loaded, None, &[], &warnings).unwrap();
-    let warnings = warnings
-        .into_vec()
-        .into_iter()
-        .map(|note| format!("# {note}\n"));
-    let found = warnings.collect::<String>() + &project.to_yaml().unwrap();
+    let (project, notes) = convert_file(&folder.join("compose.yaml"), Vec::new());
+    let notes: String = notes.iter().map(|note| format!("# {note}\n")).collect();
+    let found = notes + &project.to_yaml().unwrap();
     let golden = folder.join("objects.yaml");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&golden, &found).unwrap();
     }
     assert_eq!(found, std::fs::read_to_string(golden).unwrap());
+}
+
+#[test]
+fn a_service_has_all_its_names() {
+    let (project, _) = converted(
+        "services:
+  my_db: {image: a, container_name: Shop.DB, hostname: DB_1, networks: {default: {aliases: [database]}}}
+  web: {image: a, links: ['my_db:linked'], scale: 2}",
+    );
+    let networks = |idx: usize| annotation(&project.services[idx].services[0], NETWORKS_ANNOTATION);
+    let names = json!(["database", "db_1", "my_db", "shop.db"]);
+    assert_eq!(networks(0), json!({"names": {"shop_default": names}}));
+    assert_eq!(
+        networks(1),
+        json!({"names": {"shop_default": ["web"]}, "links": {"linked": "my_db"}})
+    );
+    assert_eq!(
+        annotation(template(&project), POD_ANNOTATION),
+        json!({"service": "my-db", "hostname": "DB_1", "ownNames": names})
+    );
+}
+
+#[test]
+fn two_projects_each_have_a_db_and_keep_its_name() {
+    let file = "services: {db: {image: a}}";
+    let objects = |project: &Project| project.objects().cloned().collect::<Vec<_>>();
+    let (blog, _) = converted_in("my_blog", file, Vec::new());
+    let (wiki, _) = converted_in("wiki", file, objects(&blog));
+    assert_eq!(object_names(&blog), ["db", "db"]);
+    assert_eq!(object_names(&wiki), ["wiki-db", "wiki-db"]);
+    let (again, _) = converted_in("wiki", file, objects(&wiki));
+    assert_eq!(objects(&again), objects(&wiki));
+    let (similar, _) = converted_in("my-blog", file, objects(&blog));
+    assert_ne!(
+        template(&similar)["metadata"]["labels"],
+        template(&blog)["metadata"]["labels"]
+    );
+}
+
+#[test]
+fn a_project_of_an_earlier_version_keeps_its_volumes() {
+    let file = "services: {db: {image: a, volumes: ['db_data:/data']}}
+volumes: {db_data: {driver_opts: {type: none, o: bind, device: /srv}}}";
+    let mut claim = json!({"kind": "PersistentVolumeClaim", "metadata": {"name": "my-app-db-data", "labels": {
+        "app.kubernetes.io/part-of": "my-app", "app.kubernetes.io/managed-by": "kontiki-compose"}}});
+    let source = |claim: &Value| {
+        let (project, _) = converted_in("My.App", file, vec![claim.clone()]);
+        template(&project)["spec"]["volumes"][0].clone()
+    };
+    assert_eq!(
+        source(&claim)["persistentVolumeClaim"]["claimName"],
+        "my-app-db-data"
+    );
+    claim["metadata"]["annotations"][PROJECT] = "myapp".into();
+    assert_eq!(
+        source(&claim)["persistentVolumeClaim"]["claimName"],
+        "my-app-db-data"
+    );
+    claim["metadata"]["annotations"][PROJECT] = "my-app".into();
+    assert_eq!(source(&claim)["hostPath"]["path"], "/srv");
+}
+
+#[test]
+fn ports_are_open_only_where_the_file_says() {
+    let (project, notes) = converted(
+        "services:
+  web:
+    image: a
+    restart: always
+    ports: ['80:80', '8080:80', '127.0.0.1:5432:5432', '[::1]:5432:5432', '9000']
+    expose: ['80', '5432']",
+    );
+    assert_eq!(
+        template(&project)["spec"]["containers"][0]["ports"],
+        json!([
+            {"containerPort": 5432, "protocol": "TCP", "hostIP": "127.0.0.1", "hostPort": 5432},
+            {"containerPort": 80, "protocol": "TCP"},
+            {"containerPort": 9000, "protocol": "TCP"},
+        ])
+    );
+    let ports = |idx: usize| {
+        let ports = project.services[0].services[idx]["spec"]["ports"].as_array();
+        ports
+            .unwrap()
+            .iter()
+            .map(|it| it["port"].clone())
+            .collect::<Vec<_>>()
+    };
+    assert_eq!(ports(1), [80, 8080]);
+    assert_eq!(ports(2), [9000]);
+    assert_eq!(project.services[0].services[2]["spec"]["type"], "NodePort");
+    assert_eq!(
+        notes,
+        ["services.web.ports: [::1]:5432 is not published; use 127.0.0.1"]
+    );
+}
+
+#[test]
+fn values_arrive_as_under_compose() {
+    let (project, _) = converted(
+        "services:
+  app:
+    image: a
+    entrypoint: []
+    command: [echo, '$$(date)']
+    user: www-data
+    mem_limit: 1m
+    labels: {'a[0].b': c, plain: d}
+    extra_hosts: ['a:192.0.2.1', 'b:192.0.2.1', 'host.docker.internal:host-gateway']
+    secrets: [{source: s, mode: 0440}]
+secrets: {s: {environment: HOME}}",
+    );
+    let (template, options) = (
+        template(&project),
+        annotation(template(&project), POD_ANNOTATION),
+    );
+    let container = &template["spec"]["containers"][0];
+    assert_eq!(container["command"], json!(["echo", "$$(date)"]));
+    assert_eq!(
+        container["resources"],
+        json!({"limits": {"memory": "1048576"}, "requests": {"memory": "0"}})
+    );
+    assert_eq!(options["containers"]["app"], json!({"user": "www-data"}));
+    assert_eq!(
+        options["hosts"],
+        json!([["host.docker.internal", "host-gateway"]])
+    );
+    assert_eq!(
+        template["spec"]["hostAliases"],
+        json!([{"ip": "192.0.2.1", "hostnames": ["a", "b"]}])
+    );
+    assert_eq!(
+        template["spec"]["volumes"][0]["secret"]["items"][0]["mode"],
+        288
+    );
+    assert_eq!(template["metadata"]["annotations"]["plain"], "d");
+    assert_eq!(
+        annotation(template, "kontiki.io/compose-labels"),
+        json!({"a[0].b": "c"})
+    );
+}
+
+#[test]
+fn services_share_networks_and_volumes() {
+    let (mut project, _) = converted(
+        "services:
+  vpn: {image: a, volumes: [/data]}
+  client: {image: a, network_mode: 'service:vpn', depends_on: [db]}
+  backup: {image: a, volumes_from: ['vpn:ro']}
+  db: {image: a}
+  other: {image: a}",
+    );
+    project.select(&["backup".into()], true);
+    let names: Vec<&str> = project.services.iter().map(|it| it.name.as_str()).collect();
+    assert_eq!(names, ["db", "vpn", "backup"]);
+    let pod = |idx: usize| &project.services[idx].workload["spec"]["template"]["spec"];
+    assert_eq!(pod(1)["containers"][1]["name"], "client");
+    assert_eq!(pod(1)["volumes"], pod(2)["volumes"]);
+    assert_eq!(pod(2)["containers"][0]["volumeMounts"][0]["readOnly"], true);
 }

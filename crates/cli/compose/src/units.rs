@@ -6,9 +6,7 @@ use anyhow::{Context, Result, bail};
 pub fn seconds(text: &str) -> Result<i64> {
     let (mut total_ms, mut rest) = (0.0, text);
     while !rest.is_empty() {
-        let end = rest
-            .find(|c: char| c.is_ascii_alphabetic())
-            .unwrap_or(rest.len());
+        let end = rest.find(|c: char| c.is_alphabetic()).unwrap_or(rest.len());
         let number: f64 = rest[..end]
             .parse()
             .with_context(|| format!("invalid duration {text:?}"))?;
@@ -16,6 +14,8 @@ pub fn seconds(text: &str) -> Result<i64> {
         let units = [
             ("ms", 1.0),
             ("us", 1e-3),
+            ("µs", 1e-3),
+            ("ns", 1e-6),
             ("s", 1e3),
             ("m", 6e4),
             ("h", 3.6e6),
@@ -26,7 +26,8 @@ pub fn seconds(text: &str) -> Result<i64> {
         rest = &rest[unit.len()..];
         total_ms += number * ms;
     }
-    Ok((total_ms / 1000.0).ceil() as i64)
+    // The API has 32 bits for most durations.
+    Ok(((total_ms / 1000.0).ceil() as i32).max(0).into())
 }
 
 /// Parses a size such as `1.5gb`, `512m` or `1024` into bytes.
@@ -77,7 +78,13 @@ mod tests {
 
     #[test]
     fn parses_durations_and_sizes() {
-        for (text, expected) in [("1m30s", 90), ("500ms", 1), ("2h", 7200), ("0s", 0)] {
+        for (text, expected) in [
+            ("1m30s", 90),
+            ("500ms", 1),
+            ("2h", 7200),
+            ("0s", 0),
+            ("10µs", 1),
+        ] {
             assert_eq!(seconds(text).unwrap(), expected, "{text}");
         }
         assert!(seconds("10").is_err());

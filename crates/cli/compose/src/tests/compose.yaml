@@ -61,7 +61,7 @@ services:
     image: postgres:17
     volumes:
       - data:/var/lib/postgresql/data
-      - ./init:/docker-entrypoint-initdb.d:ro
+      - /srv/shop/init:/docker-entrypoint-initdb.d:ro
     healthcheck:
       test: ["CMD", "pg_isready"]
 

@@ -1,10 +1,12 @@
-# services.db.volumes: /srv/shop/init is mounted from the pod's node
-# services.web.ports: a port on 127.0.0.1 is not published; use `kubectl port-forward` to reach it
-# services.web.networks is ignored: all services of a project can reach each other
-# services.web.logging is ignored
+# networks: services without a common network cannot resolve each other's names, but can reach each other's addresses; keep them apart with a NetworkPolicy
+# services.db.volumes: the node that runs the service mounts its own /srv/shop/init
+# services.web.logging is ignored: output goes to the node's rotated log, which `kontiki compose logs` shows
+# unlike under Compose, a container is restarted when it exits, unless it has `restart: "no"` or `on-failure`: db, api, web
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/part-of: shop
@@ -22,6 +24,8 @@ data:
     server { location / { proxy_pass http://api:8000; } }
 kind: ConfigMap
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/part-of: shop
@@ -32,6 +36,8 @@ data:
   content: Y29ycmVjdCBob3JzZQ==
 kind: Secret
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/part-of: shop
@@ -40,6 +46,9 @@ metadata:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
+    kontiki.io/compose-workload: "{\"depth\":0,\"services\":{\"db\":\"db\"}}"
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: db
@@ -55,10 +64,13 @@ spec:
     type: Recreate
   template:
     metadata:
+      annotations:
+        kontiki.io/compose-options: "{\"containers\":{\"db\":{\"fill\":[\"/var/lib/postgresql/data\"]}},\"ownNames\":[\"db\",\"shop-db-1\"],\"service\":\"db\"}"
       labels:
         app.kubernetes.io/name: db
         app.kubernetes.io/part-of: shop
     spec:
+      automountServiceAccountToken: false
       containers:
       - image: postgres:17
         imagePullPolicy: IfNotPresent
@@ -70,23 +82,32 @@ spec:
           failureThreshold: 3
           periodSeconds: 30
           timeoutSeconds: 30
+        securityContext:
+          seccompProfile:
+            type: RuntimeDefault
         volumeMounts:
         - mountPath: /var/lib/postgresql/data
-          name: data
+          name: volume-0
         - mountPath: /docker-entrypoint-initdb.d
-          name: host-1
+          name: volume-1
           readOnly: true
+      enableServiceLinks: false
+      hostname: shop-db-1
+      terminationGracePeriodSeconds: 10
       volumes:
-      - name: data
+      - name: volume-0
         persistentVolumeClaim:
           claimName: shop-data
       - hostPath:
           path: /srv/shop/init
-        name: host-1
+        name: volume-1
 ---
 apiVersion: v1
 kind: Service
 metadata:
+  annotations:
+    kontiki.io/compose-networks: "{\"names\":{\"shop_default\":[\"db\",\"shop-db-1\"]}}"
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: db
@@ -94,6 +115,7 @@ metadata:
   name: db
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: db
     app.kubernetes.io/part-of: shop
@@ -101,6 +123,9 @@ spec:
 apiVersion: batch/v1
 kind: Job
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
+    kontiki.io/compose-workload: "{\"depth\":1,\"services\":{\"migrate\":\"migrate\"}}"
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: migrate
@@ -112,21 +137,33 @@ spec:
   parallelism: 1
   template:
     metadata:
+      annotations:
+        kontiki.io/compose-options: "{\"ownNames\":[\"migrate\",\"shop-migrate-1\"],\"service\":\"migrate\"}"
       labels:
         app.kubernetes.io/name: migrate
         app.kubernetes.io/part-of: shop
     spec:
+      automountServiceAccountToken: false
       containers:
       - args:
         - migrate
         image: shop-api
         imagePullPolicy: IfNotPresent
         name: migrate
+        securityContext:
+          seccompProfile:
+            type: RuntimeDefault
+      enableServiceLinks: false
+      hostname: shop-migrate-1
       restartPolicy: Never
+      terminationGracePeriodSeconds: 10
 ---
 apiVersion: v1
 kind: Service
 metadata:
+  annotations:
+    kontiki.io/compose-networks: "{\"names\":{\"shop_default\":[\"migrate\",\"shop-migrate-1\"]}}"
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: migrate
@@ -134,6 +171,7 @@ metadata:
   name: migrate
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: migrate
     app.kubernetes.io/part-of: shop
@@ -141,6 +179,9 @@ spec:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
+    kontiki.io/compose-workload: "{\"depth\":2,\"services\":{\"api\":\"api\"}}"
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: api
@@ -152,12 +193,17 @@ spec:
     matchLabels:
       app.kubernetes.io/name: api
       app.kubernetes.io/part-of: shop
+  strategy:
+    type: Recreate
   template:
     metadata:
+      annotations:
+        kontiki.io/compose-options: "{\"ownNames\":[\"api\",\"shop-api-1\"],\"service\":\"api\"}"
       labels:
         app.kubernetes.io/name: api
         app.kubernetes.io/part-of: shop
     spec:
+      automountServiceAccountToken: false
       containers:
       - args:
         - serve
@@ -193,29 +239,37 @@ spec:
           readOnlyRootFilesystem: true
           runAsGroup: 1000
           runAsUser: 1000
+          seccompProfile:
+            type: RuntimeDefault
         volumeMounts:
         - mountPath: /tmp
-          name: memory-0
+          name: volume-0
         - mountPath: /run/secrets/password
-          name: secrets-1
+          name: volume-1
           readOnly: true
           subPath: content
+      enableServiceLinks: false
+      hostname: shop-api-1
       terminationGracePeriodSeconds: 60
       volumes:
       - emptyDir:
           medium: Memory
           sizeLimit: "16777216"
-        name: memory-0
-      - name: secrets-1
+        name: volume-0
+      - name: volume-1
         secret:
           items:
           - key: content
+            mode: 292
             path: content
           secretName: shop-password
 ---
 apiVersion: v1
 kind: Service
 metadata:
+  annotations:
+    kontiki.io/compose-networks: "{\"names\":{\"shop_default\":[\"api\",\"shop-api-1\"]}}"
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: api
@@ -223,6 +277,7 @@ metadata:
   name: api
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: api
     app.kubernetes.io/part-of: shop
@@ -230,25 +285,26 @@ spec:
 apiVersion: apps/v1
 kind: Deployment
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
+    kontiki.io/compose-workload: "{\"depth\":3,\"services\":{\"web\":\"web\"}}"
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: web
     app.kubernetes.io/part-of: shop
   name: web
 spec:
-  minReadySeconds: 0
   replicas: 2
   selector:
     matchLabels:
       app.kubernetes.io/name: web
       app.kubernetes.io/part-of: shop
   strategy:
-    rollingUpdate:
-      maxSurge: 1
-      maxUnavailable: 0
-    type: RollingUpdate
+    type: Recreate
   template:
     metadata:
+      annotations:
+        kontiki.io/compose-options: "{\"service\":\"web\"}"
       labels:
         app.kubernetes.io/name: web
         app.kubernetes.io/part-of: shop
@@ -262,39 +318,52 @@ spec:
                 operator: In
                 values:
                 - ssd
+      automountServiceAccountToken: false
       containers:
       - image: nginx:1.27
         imagePullPolicy: IfNotPresent
         name: web
         ports:
+        - containerPort: 9090
+          hostIP: "127.0.0.1"
+          hostPort: 9090
+          protocol: TCP
         - containerPort: 80
           protocol: TCP
         - containerPort: 443
           protocol: TCP
-        - containerPort: 9090
-          protocol: TCP
         resources:
           limits:
-            cpu: "0.50"
+            cpu: 500m
             memory: "67108864"
           requests:
+            cpu: 0m
             memory: "33554432"
+        securityContext:
+          seccompProfile:
+            type: RuntimeDefault
         volumeMounts:
         - mountPath: /etc/nginx/conf.d/default.conf
-          name: configs-0
+          name: volume-0
           readOnly: true
           subPath: content
+      enableServiceLinks: false
+      terminationGracePeriodSeconds: 10
       volumes:
       - configMap:
           items:
           - key: content
+            mode: 292
             path: content
           name: shop-nginx
-        name: configs-0
+        name: volume-0
 ---
 apiVersion: v1
 kind: Service
 metadata:
+  annotations:
+    kontiki.io/compose-networks: "{\"names\":{\"shop_front\":[\"web\"]}}"
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: web
@@ -302,6 +371,7 @@ metadata:
   name: web
 spec:
   clusterIP: None
+  publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: web
     app.kubernetes.io/part-of: shop
@@ -309,6 +379,8 @@ spec:
 apiVersion: v1
 kind: Service
 metadata:
+  annotations:
+    kontiki.io/compose-project: shop
   labels:
     app.kubernetes.io/managed-by: kontiki-compose
     app.kubernetes.io/name: web
@@ -324,6 +396,7 @@ spec:
     port: 8443
     protocol: TCP
     targetPort: 443
+  publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: web
     app.kubernetes.io/part-of: shop

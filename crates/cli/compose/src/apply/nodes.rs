@@ -1,0 +1,100 @@
+//! Checks that the nodes know the annotations of Compose projects. Older agents, and kubelets, would ignore them.
+
+use anyhow::{Result, bail};
+use kontiki_client::json::{items, text};
+use kontiki_io::output;
+use kontiki_runtime::compose::{ContainerOptions, POD_ANNOTATION, PodOptions};
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::names::{NAME, label_of, name_of};
+use crate::project::Project;
+use crate::service::Service;
+
+/// Agents know the annotations since they announce this minor version of Kubernetes. Unlike a label, the version goes back
+/// with a rollback.
+const FIRST_MINOR: u32 = 37;
+
+/// Fails if an older node would run a service wrongly, and otherwise warns about such nodes. Returns whether there are any nodes.
+pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
+    let response = cluster.objects.send("GET", "/api/v1/nodes", None).await?;
+    if response.code == 403 {
+        eprintln!(
+            "note: you may not list nodes, so it was not checked that they are new enough for this project"
+        );
+        return Ok(true);
+    }
+    let list = response.json()?;
+    let nodes = items(&list["items"]);
+    let older = nodes
+        .iter()
+        .filter(|it| it["spec"]["unschedulable"] != true && !is_current(it));
+    let older = older.map(name_of).collect::<Vec<_>>().join(", ");
+    if older.is_empty() {
+        return Ok(!nodes.is_empty());
+    }
+    for service in &project.services {
+        if let Some(harm) = harm(service) {
+            bail!(
+                "some nodes have an older agent ({older}), on which {} {harm}; run `kontiki upgrade`, or cordon them",
+                service.name
+            );
+        }
+    }
+    output::warn(&format!(
+        "some nodes have an older agent ({older}). There, services only resolve by the names of their Services, new volumes stay \
+         empty, and host-gateway, init, ulimits, devices and stop_signal have no effect; run `kontiki upgrade`"
+    ));
+    Ok(true)
+}
+
+fn is_current(node: &Value) -> bool {
+    let version = text(&node["status"]["nodeInfo"]["kubeletVersion"]);
+    let minor = version.split('.').nth(1).and_then(|it| it.parse().ok());
+    version.contains("-kontiki") && minor >= Some(FIRST_MINOR)
+}
+
+/// What would go wrong on an older node without any sign of it.
+fn harm(service: &Service) -> Option<&'static str> {
+    let workload = &service.workload;
+    let options = text(&workload["spec"]["template"]["metadata"]["annotations"][POD_ANNOTATION]);
+    let options: PodOptions = serde_json::from_str(options).unwrap_or_default();
+    let any = |has: fn(&ContainerOptions) -> bool| options.containers.values().any(has);
+    if any(|it| it.user.is_some()) {
+        Some("would run as its image's user")
+    } else if any(|it| it.no_entrypoint) {
+        Some("would run its image's entry point")
+    } else if name_of(workload) != label_of(workload, NAME) {
+        Some("would not be found by its name, which may lead to another project")
+    } else {
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::tests::converted;
+
+    #[test]
+    fn older_nodes_and_their_harm_are_recognized() {
+        for (version, expected) in [
+            ("v1.37.0-kontiki.0.3.0", true),
+            ("v1.35.0-kontiki.0.2.0", false),
+            ("v1.38.1", false),
+        ] {
+            let node = json!({"status": {"nodeInfo": {"kubeletVersion": version}}});
+            assert_eq!(is_current(&node), expected, "{version}");
+        }
+        let (project, _) =
+            converted("services: {a: {image: a, user: '7'}, b: {image: a, user: www}}");
+        let harmed: Vec<bool> = project
+            .services
+            .iter()
+            .map(|it| harm(it).is_some())
+            .collect();
+        assert_eq!(harmed, [false, true]);
+    }
+}

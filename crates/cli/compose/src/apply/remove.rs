@@ -1,0 +1,177 @@
+//! Removes a project, or the parts of it that have left the file.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use anyhow::Result;
+use kontiki_client::json::text;
+use kontiki_io::output;
+use serde_json::Value;
+
+use crate::cluster::Cluster;
+use crate::mounts::ANONYMOUS;
+use crate::names::{NAME, is_workload, label_of, name_of};
+use crate::progress::POLL_INTERVAL;
+use crate::project::Project;
+use crate::workload::{Record, mounted};
+
+const CLAIM: &str = "PersistentVolumeClaim";
+/// How long after their grace period pods may take to be gone. Those of a node that is down never are.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
+
+/// Deletes a project's objects, and waits until its containers have stopped. Returns how many objects there were.
+pub async fn down(cluster: &Cluster, with_volumes: bool) -> Result<usize> {
+    let is_kept = |it: &Value| it["kind"] == CLAIM && !with_volumes && !is_anonymous(it);
+    let objects: Vec<&Value> = cluster
+        .existing
+        .own
+        .iter()
+        .filter(|it| !is_kept(it))
+        .collect();
+    delete_all(cluster, &objects).await?;
+    Ok(objects.len())
+}
+
+fn is_anonymous(claim: &Value) -> bool {
+    claim["metadata"]["annotations"][ANONYMOUS].is_string()
+}
+
+/// Deletes what the file no longer asks for, except for volumes.
+pub async fn outdated(cluster: &Cluster, project: &Project, keep_orphans: bool) -> Result<()> {
+    let (claims, others): (Vec<_>, Vec<_>) =
+        find_outdated(&cluster.existing.own, project, keep_orphans)
+            .into_iter()
+            .partition(|it| it["kind"] == CLAIM);
+    for claim in claims {
+        let (name, namespace) = (name_of(claim), &cluster.namespace);
+        eprintln!(
+            "note: no service uses the volume {name}; `kubectl delete pvc -n {namespace} {name}` deletes it with its data"
+        );
+    }
+    delete_all(cluster, &others).await
+}
+
+fn find_outdated<'a>(own: &'a [Value], project: &Project, keep_orphans: bool) -> Vec<&'a Value> {
+    let is_wanted = |object: &Value| {
+        project
+            .objects()
+            .any(|it| it["kind"] == object["kind"] && name_of(it) == name_of(object))
+    };
+    let is_left_alone = |object: &Value| {
+        let label = label_of(object, NAME);
+        let is_applied = project
+            .services
+            .iter()
+            .any(|it| it.record.services.contains_key(label));
+        !label.is_empty() && !is_applied && (keep_orphans || project.untouched.contains(label))
+    };
+    let remaining = own.iter().filter(|it| is_workload(it) && is_left_alone(it));
+    let workloads: Vec<&Value> = remaining
+        .chain(project.services.iter().map(|it| &it.workload))
+        .collect();
+    let is_mounted = |object: &Value| {
+        let kind = text(&object["kind"]);
+        label_of(object, NAME).is_empty()
+            && workloads
+                .iter()
+                .any(|it| mounted(it, kind).contains(name_of(object)))
+    };
+    let is_outdated = |it: &&Value| !is_wanted(it) && !is_left_alone(it) && !is_mounted(it);
+    own.iter().filter(is_outdated).collect()
+}
+
+/// Stops workloads before those that they depend on, and then deletes the other objects.
+async fn delete_all(cluster: &Cluster, objects: &[&Value]) -> Result<()> {
+    let mut rounds: BTreeMap<Option<usize>, Vec<&Value>> = BTreeMap::new();
+    for object in objects {
+        let depth = is_workload(object).then(|| Record::of(object).depth);
+        rounds.entry(depth).or_default().push(object);
+    }
+    for round in rounds.values().rev() {
+        for object in round {
+            delete(cluster, object).await?;
+            let plural = cluster.objects.resource_of(object)?.plural;
+            println!("  {plural}/{} deleted", name_of(object));
+        }
+        for workload in round.iter().filter(|it| is_workload(it)) {
+            let grace =
+                workload["spec"]["template"]["spec"]["terminationGracePeriodSeconds"].as_u64();
+            let timeout = Duration::from_secs(grace.unwrap_or(0)) + STOP_MARGIN;
+            if !is_gone_within(cluster, workload, timeout).await? {
+                output::warn(&format!(
+                    "the pods of {} have not stopped yet; their node may be down",
+                    name_of(workload)
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Starts the deletion of an object. A workload stays until its pods are gone.
+pub async fn delete(cluster: &Cluster, object: &Value) -> Result<()> {
+    let policy = if is_workload(object) {
+        "Foreground"
+    } else {
+        "Background"
+    };
+    let path = format!("{}?propagationPolicy={policy}", cluster.path(object)?);
+    let response = cluster.objects.send("DELETE", &path, None).await?;
+    if response.code == 404 {
+        Ok(())
+    } else {
+        response.check()
+    }
+}
+
+pub async fn is_gone_within(cluster: &Cluster, object: &Value, timeout: Duration) -> Result<bool> {
+    let path = cluster.path(object)?;
+    let gone = async {
+        while cluster.objects.get(&path).await?.is_some() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(true)
+    };
+    tokio::time::timeout(timeout, gone)
+        .await
+        .unwrap_or(Ok(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::converted;
+
+    #[test]
+    fn only_what_has_left_the_file_is_outdated() {
+        let before = converted(
+            "services:
+  site: {image: a, ports: ['80:80'], secrets: [old], volumes: ['data:/data']}
+  once: {image: a}
+  old: {image: a}
+  tool: {image: a, secrets: [tool]}
+secrets: {old: {environment: HOME}, tool: {environment: HOME}}
+volumes: {data: {}}",
+        );
+        let own: Vec<Value> = before.0.objects().cloned().collect();
+        let (after, _) = converted(
+            "services: {site: {image: a}, once: {image: a, restart: 'no'}, tool: {image: a, profiles: [tools]}}",
+        );
+        let outdated = |keep_orphans| {
+            let found = find_outdated(&own, &after, keep_orphans).into_iter();
+            let mut found: Vec<_> = found
+                .map(|it| format!("{}/{}", text(&it["kind"]), name_of(it)))
+                .collect();
+            found.sort();
+            found.join(" ")
+        };
+        assert_eq!(
+            outdated(false),
+            "Deployment/old Deployment/once PersistentVolumeClaim/shop-data Secret/shop-old Service/old Service/site-published"
+        );
+        assert_eq!(
+            outdated(true),
+            "Deployment/once PersistentVolumeClaim/shop-data Secret/shop-old Service/site-published"
+        );
+    }
+}

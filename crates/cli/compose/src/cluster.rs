@@ -1,0 +1,244 @@
+//! Finds a project's objects, pods and containers in a namespace.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Result, bail};
+use kontiki_client::json::{items, text};
+use kontiki_client::objects::ObjectClient;
+use serde_json::Value;
+
+use crate::names::{
+    MANAGED_BY, MANAGER, NAME, PART_OF, PROJECT, is_workload, label_of, name, name_of, unique_name,
+};
+use crate::workload::Record;
+
+/// The resources whose names a service needs. All their objects are listed.
+const NAMED_AFTER_SERVICES: [&str; 4] = [
+    "deployments.apps",
+    "daemonsets.apps",
+    "jobs.batch",
+    "services",
+];
+/// The other resources of projects.
+const SHARED: [&str; 3] = ["configmaps", "secrets", "persistentvolumeclaims"];
+
+/// What a namespace holds, as one project sees it.
+#[derive(Debug, Default)]
+pub struct Existing {
+    /// The project's value of the label `app.kubernetes.io/part-of`.
+    pub label: String,
+    /// The project's objects.
+    pub(crate) own: Vec<Value>,
+    /// The names of all other workloads and Services.
+    pub(crate) foreign: BTreeSet<String>,
+    /// The kinds and names of other projects' objects.
+    of_other_projects: BTreeSet<(String, String)>,
+}
+
+impl Existing {
+    /// Sorts the objects of a namespace. Earlier versions called the project `former_name`, because they ignored
+    /// `COMPOSE_PROJECT_NAME` and kept punctuation; a project that they started keeps its label, and with that its volumes.
+    pub fn new(project: &str, former_name: &str, objects: Vec<Value>) -> Self {
+        let is_managed = |object: &Value| label_of(object, MANAGED_BY) == MANAGER;
+        let managed = objects.iter().filter(|it| is_managed(it));
+        let owners: BTreeSet<(&str, &str)> = managed
+            .map(|it| {
+                (
+                    label_of(it, PART_OF),
+                    text(&it["metadata"]["annotations"][PROJECT]),
+                )
+            })
+            .collect();
+        let is_claimed = |label: &str| owners.iter().any(|it| it.0 == label && !it.1.is_empty());
+        let (plain, former) = (name(project), name(former_name));
+        let label = match owners.iter().find(|(_, owner)| *owner == project) {
+            Some((label, _)) => (*label).to_owned(),
+            None if owners.contains(&(former.as_str(), "")) && !is_claimed(&former) => former,
+            None if is_claimed(&plain) => unique_name(project),
+            None => plain,
+        };
+        let mut existing = Self {
+            label,
+            ..Self::default()
+        };
+        for object in objects {
+            let (kind, name) = (
+                text(&object["kind"]).to_owned(),
+                name_of(&object).to_owned(),
+            );
+            if is_managed(&object) && label_of(&object, PART_OF) == existing.label {
+                existing.own.push(object);
+                continue;
+            }
+            if is_workload(&object) || kind == "Service" {
+                existing.foreign.insert(name.clone());
+            }
+            if is_managed(&object) {
+                existing.of_other_projects.insert((kind, name));
+            }
+        }
+        existing
+    }
+
+    pub(crate) fn has(&self, kind: &str, name: &str) -> bool {
+        self.own
+            .iter()
+            .any(|it| it["kind"] == kind && name_of(it) == name)
+    }
+
+    pub(crate) fn is_of_other_project(&self, kind: &str, name: &str) -> bool {
+        self.of_other_projects
+            .contains(&(kind.to_owned(), name.to_owned()))
+    }
+
+    pub(crate) fn workloads(&self) -> impl Iterator<Item = &Value> {
+        self.own.iter().filter(|it| is_workload(it))
+    }
+}
+
+/// A project in a namespace.
+pub struct Cluster {
+    pub(crate) objects: ObjectClient,
+    pub namespace: String,
+    /// The project's name as Compose spells it.
+    pub project: String,
+    pub existing: Existing,
+}
+
+/// One container of a service.
+pub(crate) struct Replica {
+    pub service: String,
+    /// Counts the service's containers from 1, the oldest first.
+    pub index: usize,
+    pub container: String,
+    pub pod: Value,
+}
+
+impl Replica {
+    pub fn name(&self) -> String {
+        format!("{}-{}", self.service, self.index)
+    }
+
+    /// The container's entry in a list of its pod.
+    pub fn entry(&self, part: &str, list: &str) -> &Value {
+        let mut entries = items(&self.pod[part][list]).iter();
+        let found = entries.find(|it| it["name"] == self.container);
+        found.unwrap_or(&Value::Null)
+    }
+
+    pub fn status(&self) -> &Value {
+        self.entry("status", "containerStatuses")
+    }
+
+    /// The path of a subresource of the pod, with the query that selects the container.
+    pub fn path(&self, subresource: &str) -> String {
+        let (namespace, pod) = (text(&self.pod["metadata"]["namespace"]), name_of(&self.pod));
+        format!(
+            "/api/v1/namespaces/{namespace}/pods/{pod}/{subresource}?container={}",
+            self.container
+        )
+    }
+}
+
+impl Cluster {
+    /// Reads the namespace. For `former_name`, see [`Existing::new`].
+    pub async fn open(
+        objects: ObjectClient,
+        namespace: String,
+        project: &str,
+        former_name: &str,
+    ) -> Result<Self> {
+        if !kontiki_apimachinery::names::dns1123_label(&namespace).is_empty() {
+            bail!(
+                "invalid namespace {namespace:?}: expected lower-case letters, digits and dashes"
+            );
+        }
+        let mut found = Vec::new();
+        for word in NAMED_AFTER_SERVICES.into_iter().chain(SHARED) {
+            let resource = objects.resource_named(word)?;
+            let path = resource.path(&namespace, "");
+            let mut add = |item: &Value| {
+                // The items of a list do not say what they are.
+                let mut item = item.clone();
+                item["apiVersion"] = resource.api_version.as_str().into();
+                item["kind"] = resource.kind.as_str().into();
+                found.push(item);
+            };
+            if SHARED.contains(&word) {
+                let path = format!("{path}?labelSelector={MANAGED_BY}%3D{MANAGER}");
+                let list = objects.send("GET", &path, None).await?.json()?;
+                items(&list["items"]).iter().for_each(&mut add);
+            } else {
+                objects.list(&path, add).await?;
+            }
+        }
+        Ok(Self {
+            objects,
+            namespace,
+            project: project.to_owned(),
+            existing: Existing::new(project, former_name, found),
+        })
+    }
+
+    pub(crate) fn path(&self, object: &Value) -> Result<String> {
+        self.objects.path_of(object, &self.namespace)
+    }
+
+    /// The pods of a workload, the oldest first.
+    pub(crate) async fn pods(&self, workload: &Value) -> Result<Vec<Value>> {
+        let selector =
+            [NAME, PART_OF].map(|label| format!("{label}%3D{}", label_of(workload, label)));
+        let path = format!(
+            "/api/v1/namespaces/{}/pods?labelSelector={}",
+            self.namespace,
+            selector.join(",")
+        );
+        let list = self.objects.send("GET", &path, None).await?.json()?;
+        let mut pods = items(&list["items"]).to_vec();
+        pods.sort_by_key(|pod| text(&pod["metadata"]["creationTimestamp"]).to_owned());
+        Ok(pods)
+    }
+
+    /// Fails unless all these services are in the cluster.
+    pub(crate) fn check_services(&self, services: &[String]) -> Result<()> {
+        let records = self.existing.workloads().map(Record::of);
+        let known: Vec<String> = records.flat_map(|it| it.services.into_values()).collect();
+        if let Some(service) = services
+            .iter()
+            .find(|it| !known.iter().any(|known| is_named(known, it)))
+        {
+            bail!(
+                "project {} has no service {service:?} in namespace {}; see `kontiki compose ps`",
+                self.project,
+                self.namespace
+            );
+        }
+        Ok(())
+    }
+
+    /// The containers of these services, or of all if none is named.
+    pub(crate) async fn replicas(&self, services: &[String]) -> Result<Vec<Replica>> {
+        self.check_services(services)?;
+        let mut replicas = Vec::new();
+        for workload in self.existing.workloads() {
+            for (container, service) in Record::of(workload).services {
+                if services.is_empty() || services.iter().any(|it| is_named(&service, it)) {
+                    let pods = self.pods(workload).await?.into_iter().zip(1..);
+                    replicas.extend(pods.map(|(pod, index)| Replica {
+                        service: service.clone(),
+                        index,
+                        container: container.clone(),
+                        pod,
+                    }));
+                }
+            }
+        }
+        replicas.sort_by_key(|it| (it.service.clone(), it.index));
+        Ok(replicas)
+    }
+}
+
+/// Whether the user means this service. Earlier versions only recorded names as DNS labels.
+pub(crate) fn is_named(service: &str, typed: &str) -> bool {
+    service == typed || service == name(typed)
+}

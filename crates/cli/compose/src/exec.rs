@@ -1,0 +1,174 @@
+//! Runs a command in a container of a service, over the WebSocket protocol `v5.channel.k8s.io`.
+
+mod terminal;
+mod websocket;
+
+use std::io::{self, Read as _, Write as _};
+
+use anyhow::{Context, Result, bail};
+use kontiki_client::api::ApiClient;
+use kontiki_client::json::{items, text};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::Value;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::mpsc;
+
+use self::terminal::RawTerminal;
+use self::websocket::Message;
+use crate::cluster::Cluster;
+
+const PROTOCOL: &str = "v5.channel.k8s.io";
+/// The channels of that protocol. The first byte of a message names one.
+const STDIN: u8 = 0;
+const STDOUT: u8 = 1;
+const STDERR: u8 = 2;
+const STATUS: u8 = 3;
+const RESIZE: u8 = 4;
+const CLOSE: u8 = 255;
+const INPUT_BYTES: usize = 32 << 10;
+
+pub struct Options {
+    pub command: Vec<String>,
+    /// Variables as `NAME=value`.
+    pub env: Vec<String>,
+    pub workdir: Option<String>,
+    /// Selects one of the service's containers.
+    pub index: Option<usize>,
+    pub tty: bool,
+}
+
+impl Options {
+    /// The API takes only a command, so programs of the container set the rest.
+    fn words(&self) -> Vec<&str> {
+        let mut words = Vec::new();
+        if let Some(folder) = &self.workdir {
+            words.extend(["/bin/sh", "-c", r#"cd -- "$0" && exec "$@""#, folder]);
+        }
+        if !self.env.is_empty() {
+            words.extend(["env", "--"]);
+        }
+        words.extend(self.env.iter().chain(&self.command).map(String::as_str));
+        words
+    }
+}
+
+/// Runs the command with this process's input and output, and returns its exit code.
+pub async fn run(
+    cluster: &Cluster,
+    api: &ApiClient,
+    service: &str,
+    options: &Options,
+) -> Result<i32> {
+    let replicas = cluster.replicas(&[service.to_owned()]).await?;
+    let mut running = replicas
+        .iter()
+        .filter(|it| it.status()["state"]["running"].is_object());
+    let Some(replica) = running.find(|it| options.index.is_none_or(|index| it.index == index))
+    else {
+        let which = options
+            .index
+            .map(|index| format!(" {index}"))
+            .unwrap_or_default();
+        bail!("service {service} has no running container{which}; see `kontiki compose ps --all`");
+    };
+    let tty = options.tty;
+    let mut path =
+        replica.path("exec") + &format!("&stdin=true&stdout=true&stderr={}&tty={tty}", !tty);
+    for word in options.words() {
+        path += &format!("&command={}", utf8_percent_encode(word, NON_ALPHANUMERIC));
+    }
+    let (reader, writer) = tokio::io::split(websocket::connect(api, &path, PROTOCOL).await?);
+    let _raw = tty.then(RawTerminal::enter).transpose()?;
+    let (sender, outgoing) = mpsc::channel(1);
+    read_input(sender.clone());
+    let mut terminated = signal(SignalKind::terminate())?;
+    let sending = async {
+        // If the process has ended, writes fail before its status has been read.
+        let _ = send(writer, outgoing, tty).await;
+        std::future::pending().await
+    };
+    tokio::select! {
+        code = receive(reader, sender) => code,
+        never = sending => never,
+        // Returning restores the terminal.
+        _ = terminated.recv() => Ok(128 + SignalKind::terminate().as_raw_value()),
+    }
+}
+
+/// Reads standard input on a thread that nothing waits for, because a read cannot be cancelled.
+fn read_input(sender: mpsc::Sender<Message>) {
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; INPUT_BYTES];
+        while let Ok(length @ 1..) = io::stdin().read(&mut buffer) {
+            let message = Message::Data([&[STDIN], &buffer[..length]].concat());
+            if sender.blocking_send(message).is_err() {
+                return;
+            }
+        }
+        let _ = sender.blocking_send(Message::Data(vec![CLOSE, STDIN]));
+    });
+}
+
+async fn send(
+    mut writer: impl AsyncWrite + Unpin,
+    mut outgoing: mpsc::Receiver<Message>,
+    tty: bool,
+) -> Result<()> {
+    let mut resized = signal(SignalKind::window_change())?;
+    let size = || terminal::size().map(|size| Message::Data([&[RESIZE], size.as_bytes()].concat()));
+    let mut next = tty.then(size).flatten();
+    loop {
+        if let Some(message) = next {
+            websocket::write(&mut writer, &message).await?;
+        }
+        next = tokio::select! {
+            message = outgoing.recv() => Some(message.context("the input has ended")?),
+            _ = resized.recv(), if tty => size(),
+        };
+    }
+}
+
+async fn receive(mut reader: impl AsyncRead + Unpin, sender: mpsc::Sender<Message>) -> Result<i32> {
+    const LOST: &str = "the connection ended before the command did";
+    loop {
+        let data = match websocket::read(&mut reader).await.context(LOST)? {
+            Message::Data(data) => data,
+            Message::Ping(data) => {
+                // If the queue is full, its messages show that this side is alive.
+                let _ = sender.try_send(Message::Pong(data));
+                continue;
+            }
+            Message::Pong(_) => continue,
+            Message::Close => bail!(LOST),
+        };
+        // The output is the program's own, as with `docker exec`, so it is not escaped.
+        let written = match data.split_first() {
+            Some((&STDOUT, output)) => io::stdout()
+                .write_all(output)
+                .and_then(|()| io::stdout().flush()),
+            Some((&STDERR, output)) => io::stderr().write_all(output),
+            Some((&STATUS, status)) if !status.is_empty() => return exit_code(status),
+            _ => Ok(()),
+        };
+        match written {
+            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => {
+                return Ok(128 + SignalKind::pipe().as_raw_value());
+            }
+            written => written?,
+        }
+    }
+}
+
+fn exit_code(status: &[u8]) -> Result<i32> {
+    let status: Value =
+        serde_json::from_slice(status).context("the command's status is not JSON")?;
+    if status["status"] == "Success" {
+        return Ok(0);
+    }
+    let cause = items(&status["details"]["causes"])
+        .iter()
+        .find(|it| it["reason"] == "ExitCode");
+    let code = cause.and_then(|it| text(&it["message"]).parse().ok());
+    code.with_context(|| text(&status["message"]).to_owned())
+}

@@ -1,0 +1,222 @@
+//! The volumes, configs and secrets of a project, which its services share.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::os::unix::fs::PermissionsExt as _;
+
+use anyhow::{Context, Result};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::{Value, json};
+
+use crate::mapping::Mapping;
+use crate::names::{Names, distinct, name, name_of, unique_name};
+
+/// The size of a volume without `x-size`.
+const DEFAULT_VOLUME_SIZE: &str = "1Gi";
+/// The API's limit for the data of a ConfigMap or Secret.
+const MAX_FILE_BYTES: u64 = 1 << 20;
+/// The mode that Compose gives to configs and secrets.
+const FILE_MODE: u32 = 0o444;
+/// The key of the one file in a ConfigMap or Secret.
+pub const FILE_KEY: &str = "content";
+
+/// Where a config or secret comes from.
+pub enum File {
+    Object {
+        name: String,
+        mode: u32,
+    },
+    /// A path of the node, for what does not fit into an object.
+    HostPath(String),
+}
+
+#[derive(Default)]
+pub struct Shared {
+    /// Claims, ConfigMaps and Secrets.
+    pub objects: Vec<Value>,
+    /// The source of each volume, as in a pod.
+    pub volumes: BTreeMap<String, Value>,
+    /// By section and key.
+    pub files: BTreeMap<(&'static str, String), File>,
+    /// The kinds and names of objects that have to exist already.
+    pub external: Vec<(&'static str, String)>,
+    /// Why objects are missing: their files or variables do not exist.
+    pub missing: Vec<String>,
+}
+
+pub fn claim(metadata: Value, size: Option<i64>) -> Value {
+    let size = size.map_or_else(|| DEFAULT_VOLUME_SIZE.to_owned(), |size| size.to_string());
+    json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata,
+        "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": size}}}})
+}
+
+pub fn claim_source(name: &str) -> Value {
+    json!({"persistentVolumeClaim": {"claimName": name}})
+}
+
+/// Consumes the top-level `volumes`, `configs` and `secrets`.
+pub fn take(file: &mut Mapping<'_>, names: &Names<'_>) -> Result<Shared> {
+    let mut shared = Shared::default();
+    for (section, kind) in [
+        ("volumes", "PersistentVolumeClaim"),
+        ("configs", "ConfigMap"),
+        ("secrets", "Secret"),
+    ] {
+        let entries = file.entries(section)?;
+        let defaults = distinct(entries.iter().map(|(key, _)| key), |key| {
+            format!("{}-{key}", names.label)
+        });
+        for (key, mut entry) in entries {
+            let is_external = entry.flag("external")?;
+            let explicit = entry.text("name")?;
+            let explicit =
+                explicit.filter(|it| is_external || *it != format!("{}_{key}", names.project));
+            let is_taken = |name: &str| names.existing.is_of_other_project(kind, name);
+            let object_name = match explicit {
+                Some(explicit) => name(&explicit),
+                // The volume `b-c` of the project `a` is not the volume `c` of the project `a-b`.
+                None if is_taken(&defaults[&key])
+                    || names.existing.has(kind, &own_name(names, &key)) =>
+                {
+                    own_name(names, &key)
+                }
+                None => defaults[&key].clone(),
+            };
+            entry.skip(&["labels"]);
+            if is_external {
+                shared.external.push((kind, object_name.clone()));
+            }
+            // Projects that give a volume the same name share it.
+            let is_own = !is_external && (section != "volumes" || !is_taken(&object_name));
+            if section == "volumes" {
+                let source = shared.volume(&mut entry, names, &object_name, is_own)?;
+                shared.volumes.insert(key, source);
+            } else {
+                let source = shared.file(&mut entry, names, kind, object_name, is_own)?;
+                shared.files.insert((section, key), source);
+            }
+            entry.finish();
+        }
+    }
+    Ok(shared)
+}
+
+fn own_name(names: &Names<'_>, key: &str) -> String {
+    unique_name(&format!("{}/{key}", names.label))
+}
+
+impl Shared {
+    pub fn add(&mut self, object: Value) {
+        let is_same = |it: &Value| it["kind"] == object["kind"] && name_of(it) == name_of(&object);
+        if !self.objects.iter().any(is_same) {
+            self.objects.push(object);
+        }
+    }
+
+    fn volume(
+        &mut self,
+        entry: &mut Mapping<'_>,
+        names: &Names<'_>,
+        name: &str,
+        is_own: bool,
+    ) -> Result<Value> {
+        let is_local = entry.text("driver")?.is_none_or(|driver| driver == "local");
+        let options: BTreeMap<_, _> = entry.pairs("driver_opts")?.into_iter().collect();
+        // Earlier versions ignored these options, so the data is in the claim.
+        let has_claim = names.existing.has("PersistentVolumeClaim", name);
+        if let Some(source) = mounted_source(&options).filter(|_| is_local && !has_claim) {
+            entry.note(
+                "driver_opts",
+                "the volume is mounted by the node that runs the service, with default options",
+            );
+            return Ok(source);
+        }
+        if !is_local || !options.is_empty() {
+            let key = if is_local { "driver_opts" } else { "driver" };
+            entry.note(
+                key,
+                format!("this is ignored: the data is in the PersistentVolumeClaim {name}"),
+            );
+        }
+        if is_own {
+            self.add(claim(names.metadata(name), entry.size("x-size")?));
+        }
+        Ok(claim_source(name))
+    }
+
+    fn file(
+        &mut self,
+        entry: &mut Mapping<'_>,
+        names: &Names<'_>,
+        kind: &str,
+        name: String,
+        is_own: bool,
+    ) -> Result<File> {
+        let (content, variable) = (entry.text("content")?, entry.text("environment")?);
+        let mut mode = FILE_MODE;
+        let content = match (content, variable, entry.text("file")?) {
+            _ if !is_own => None,
+            (Some(content), ..) => Some(content.into_bytes()),
+            (_, Some(variable), _) => {
+                self.missing.push(format!(
+                    "{}: the variable {variable} is not set",
+                    entry.path_in_file
+                ));
+                None
+            }
+            (.., Some(path)) => match fs::metadata(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    self.missing
+                        .push(format!("{}: {path} does not exist", entry.path_in_file));
+                    None
+                }
+                Ok(found) if !found.is_file() || found.len() > MAX_FILE_BYTES => {
+                    entry.note("file", format!("{path} is not a file of at most 1 MiB, so it is mounted from the node that runs the service"));
+                    return Ok(File::HostPath(path));
+                }
+                found => {
+                    // Compose mounts the file itself, so a script stays executable.
+                    mode |= found.map_or(0, |found| found.permissions().mode() & 0o111);
+                    let failed = || format!("{}: cannot read {path}", entry.path_in_file);
+                    Some(fs::read(&path).with_context(failed)?)
+                }
+            },
+            _ => Some(Vec::new()),
+        };
+        if let Some(content) = content {
+            let (field, text) = match std::str::from_utf8(&content) {
+                _ if kind == "Secret" => ("data", STANDARD.encode(&content)),
+                Ok(text) => ("data", text.to_owned()),
+                Err(_) => ("binaryData", STANDARD.encode(&content)),
+            };
+            let metadata = names.metadata(&name);
+            self.add(json!({"apiVersion": "v1", "kind": kind, "metadata": metadata, field: {FILE_KEY: text}}));
+        }
+        Ok(File::Object { name, mode })
+    }
+}
+
+/// The source for the options of Docker's `local` driver, if they name a folder or an NFS export.
+fn mounted_source(options: &BTreeMap<String, String>) -> Option<Value> {
+    let device = options.get("device")?;
+    let flags: Vec<&str> = options
+        .get("o")
+        .map_or("", String::as_str)
+        .split(',')
+        .collect();
+    if flags.contains(&"bind") && device.starts_with('/') {
+        return Some(
+            json!({"hostPath": {"path": crate::mounts::clean(device), "type": "Directory"}}),
+        );
+    }
+    let (host, path) = device.rsplit_once(':')?;
+    let address = flags.iter().find_map(|flag| flag.strip_prefix("addr="));
+    let server = address.unwrap_or(host);
+    let is_nfs =
+        options.get("type")?.starts_with("nfs") && !server.is_empty() && path.starts_with('/');
+    is_nfs.then(
+        || json!({"nfs": {"server": server, "path": path, "readOnly": flags.contains(&"ro")}}),
+    )
+}
