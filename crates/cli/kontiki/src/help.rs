@@ -114,6 +114,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ),
     ("apply -f manifests/ -n shop", "the same for a directory"),
     ("compose up --wait", "run compose.yaml"),
+    ("compose logs -f web", "follow the output of a service"),
+    ("compose exec db sh", "open a shell in it"),
     ("compose convert", "print it as Kubernetes objects"),
     ("image load web:v1", "copy a local image to all nodes"),
     ("history deployment/web", "who changed what, and when"),
