@@ -116,6 +116,7 @@ fn service(idx: usize, version: usize) -> Change {
         external_ips: Vec::new(),
         health_check_port: None,
         affinity: None,
+        networks: None,
         internal_local: false,
         external_local: false,
         ports: vec![Port {
