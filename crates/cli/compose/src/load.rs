@@ -1,251 +1,169 @@
-//! Loads the Compose files of a project: finds, parses, interpolates and merges them, and resolves `extends`.
+//! Reads a Compose project as `docker compose` does, into the form that `docker compose config` prints.
+//!
+//! ```text
+//! discover ─▶ for each file: yaml ─▶ interpolate ─▶ include, extends ─▶ merge ─▶ long_form ─▶ schema
+//!          ─▶ defaults, paths ─▶ values of the right type ─▶ profiles ─▶ consistency ─▶ env_file
+//! ```
+//! The order of these steps decides what a file means, so it is Compose's. Messages name keys and lines but quote no
+//! free text, which may be a password.
+
+mod consistency;
+mod defaults;
+mod discover;
+mod dotenv;
+mod environment;
+mod extends;
+mod interpolate;
+mod long_form;
+mod merge;
+mod model;
+mod paths;
+mod reader;
+mod scalar;
+mod schema;
+mod shape;
+mod short_syntax;
+#[cfg(test)]
+mod tests;
+mod tree;
+mod values;
+mod yaml;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::fmt;
+use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
-use kontiki_io::files;
+use anyhow::{Result, bail};
 use serde_json::{Map, Value};
 
-use super::interpolate;
-use super::mapping::Warnings;
+use self::model::Scope;
+use self::reader::Reader;
+use crate::mapping::Warnings;
 
-/// The default file names, in order of preference.
-const DEFAULT_FILES: [&str; 4] = [
-    "compose.yaml",
-    "compose.yml",
-    "docker-compose.yaml",
-    "docker-compose.yml",
-];
-/// Maximum number of `extends` that are resolved, which also ends cycles.
-const MAX_EXTENDS: usize = 16;
-/// Lists that a later file replaces. All others are concatenated.
-const REPLACED_LISTS: [&str; 3] = ["command", "entrypoint", "test"];
+type Variables = BTreeMap<String, String>;
 
-/// The merged Compose files of a project.
+/// The flags of `docker compose` that decide what is read.
+#[derive(Debug, Default, Clone)]
+pub struct Options {
+    /// The Compose files, where `-` is standard input. By default `COMPOSE_FILE`, or the usual names.
+    pub files: Vec<PathBuf>,
+    /// The files of variables. By default `COMPOSE_ENV_FILES`, or `.env`.
+    pub env_files: Vec<PathBuf>,
+    pub project_name: Option<String>,
+    /// The folder that paths are relative to. By default the first file's.
+    pub project_directory: Option<PathBuf>,
+    /// The active profiles. By default `COMPOSE_PROFILES`.
+    pub profiles: Vec<String>,
+    /// Services that the command names, which activates their profiles.
+    pub services: Vec<String>,
+    /// Stands in for the current directory of the process.
+    pub current_dir: Option<PathBuf>,
+    /// Stands in for the environment of the process.
+    pub environment: Option<BTreeMap<String, String>>,
+}
+
+/// A valid project.
 pub struct Loaded {
-    /// The folder that paths are relative to.
+    /// The name that Compose gives the project.
+    pub name: String,
+    /// The name before Compose's rules apply, and regardless of `COMPOSE_PROJECT_NAME`. Kontiki 0.1 named volumes after it.
+    pub former_name: String,
+    /// The folder that paths were relative to.
     pub folder: PathBuf,
+    /// What `docker compose config --format json` prints, except that `$` is not doubled, extensions (`x-`) and `models`
+    /// are kept, `label_file` is gone like `env_file`, and secrets and configs from a variable have its value as their `content`.
     pub document: Value,
+    /// The services that no active profile enables. Their `env_file` and `label_file` are not read.
+    pub disabled: Map<String, Value>,
     /// Variables of the environment and of `.env`.
     pub variables: BTreeMap<String, String>,
 }
 
+/// The error that no Compose file was named or found.
+#[derive(Debug)]
+pub struct NoFile;
+
+impl fmt::Display for NoFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("no compose.yaml in the current directory or above it; specify a file with -f")
+    }
+}
+
+impl std::error::Error for NoFile {}
+
 /// Reads a project's files.
-pub fn load(explicit: &[PathBuf], warnings: &Warnings) -> Result<Loaded> {
-    let paths = match explicit {
-        [] => default_files()?,
-        explicit => explicit.to_vec(),
+pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
+    let mut variables = options
+        .environment
+        .clone()
+        .unwrap_or_else(process_environment);
+    let reader = Reader::new(warnings, variables.get("HOME").map(PathBuf::from));
+    let (paths, folder) = discover::files(options, &mut variables, &reader)?;
+    let files = paths.iter().map(|path| model::File::read(path, &reader));
+    let files = files.collect::<Result<Vec<_>>>()?;
+    let (name, former_name) = discover::names(options, &files, &folder, &variables, &reader)?;
+    variables.insert("COMPOSE_PROJECT_NAME".to_owned(), name.clone());
+
+    let scope = Scope {
+        folder: &folder,
+        variables: &variables,
+        reader: &reader,
     };
-    let first = paths.first().context("no file")?;
-    let folder = first.parent().filter(|it| !it.as_os_str().is_empty());
-    let folder = std::path::absolute(folder.unwrap_or(Path::new(".")))?;
-    let mut variables = BTreeMap::new();
-    let env = folder.join(".env");
-    if env.exists() {
-        variables.extend(env_file(&files::read(&env)?));
+    let mut document = model::build(files, scope, &[])?;
+    if document.as_object().is_none_or(Map::is_empty) {
+        bail!("the Compose file is empty");
     }
-    // Variables that are not UTF-8 are skipped.
-    let own = std::env::vars_os();
-    variables.extend(own.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))));
-    let mut document = Value::Object(Map::new());
-    for path in &paths {
-        merge(&mut document, read(path, &variables, warnings)?, "");
-    }
-    for path in included(&mut document)? {
-        let mut base_value = read(&folder.join(path), &variables, warnings)?;
-        merge(&mut base_value, std::mem::take(&mut document), "");
-        document = base_value;
-    }
-    extend(&mut document, &folder, &variables, warnings)?;
+    defaults::complete(&mut document, &name);
+    let mut document = schema::PROJECT.convert(document, "", &reader)?;
+    let disabled = take_disabled(&mut document, options, &variables)?;
+    consistency::check_project(&document, &disabled)?;
+    consistency::drop_unused(&mut document);
+    environment::resolve(&mut document, &variables, &reader)?;
     Ok(Loaded {
+        name,
+        former_name,
         folder,
         document,
+        disabled,
         variables,
     })
 }
 
-fn default_files() -> Result<Vec<PathBuf>> {
-    let first = DEFAULT_FILES
-        .iter()
-        .map(PathBuf::from)
-        .find(|path| path.exists());
-    let first =
-        first.context("no compose.yaml in the current directory; specify a file with -f")?;
-    let stem = first.file_stem().unwrap_or_default().to_string_lossy();
-    let overrides = ["yaml", "yml"].map(|end| PathBuf::from(format!("{stem}.override.{end}")));
-    let others = overrides.into_iter().filter(|path| path.exists()).take(1);
-    Ok([first].into_iter().chain(others).collect())
-}
-
-fn read(path: &Path, variables: &BTreeMap<String, String>, warnings: &Warnings) -> Result<Value> {
-    let text = files::read(path)?;
-    let document: Result<Value, _> = serde_saphyr::from_str(&text);
-    let mut document = document
-        .map_err(files::yaml_error)
-        .with_context(|| path.display().to_string())?;
-    if !document.is_object() {
-        let path = path.display();
-        bail!("{path} is not a Compose file: expected a mapping");
-    }
-    interpolate::file(&mut document, variables, warnings)
-        .with_context(|| path.display().to_string())?;
-    Ok(document)
-}
-
-/// The lines `NAME=value` of an env file.
-pub fn env_file(text: &str) -> Vec<(String, String)> {
-    text.lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty() && !line.starts_with('#'))
-        .filter_map(|line| {
-            let line = line.strip_prefix("export ").unwrap_or(line);
-            let (name, value) = line.split_once('=')?;
-            Some((name.trim().to_owned(), unquoted(value.trim())))
-        })
+/// The variables of this process, except for those that are not UTF-8.
+fn process_environment() -> Variables {
+    let text = |text: std::ffi::OsString| text.into_string().ok();
+    std::env::vars_os()
+        .filter_map(|(name, value)| text(name).zip(text(value)))
         .collect()
 }
 
-fn unquoted(value: &str) -> String {
-    for quote in ['"', '\''] {
-        let inner = value
-            .strip_prefix(quote)
-            .and_then(|rest| rest.split_once(quote));
-        if let Some((inner, _)) = inner {
-            return if quote == '"' {
-                inner.replace("\\n", "\n")
-            } else {
-                inner.to_owned()
-            };
-        }
-    }
-    // A `#` only starts a comment after a space.
-    let end = value.find(" #").unwrap_or(value.len());
-    value[..end].trim_end().to_owned()
-}
-
-fn included(document: &mut Value) -> Result<Vec<String>> {
-    let entries = document
-        .as_object_mut()
-        .and_then(|fields| fields.remove("include"));
-    let mut paths = Vec::new();
-    for entry in entries.iter().filter_map(Value::as_array).flatten() {
-        let explicit = entry.get("path").unwrap_or(entry);
-        match explicit {
-            Value::String(path) => paths.push(path.clone()),
-            Value::Array(list) => {
-                paths.extend(list.iter().filter_map(Value::as_str).map(str::to_owned))
-            }
-            _ => bail!("include: expected a path"),
-        }
-    }
-    Ok(paths)
-}
-
-/// Merges `overlay` into a document: mappings recursively, lists by appending, and everything else by replacing.
-pub fn merge(into: &mut Value, overlay: Value, key: &str) {
-    match (into, overlay) {
-        (Value::Object(into), Value::Object(overlay)) => {
-            for (key, value) in overlay {
-                match into.get_mut(&key) {
-                    Some(base_value) => merge(base_value, value, &key),
-                    None => drop(into.insert(key, value)),
-                }
-            }
-        }
-        (Value::Array(into), Value::Array(overlay)) if !REPLACED_LISTS.contains(&key) => {
-            let new: Vec<Value> = overlay
-                .into_iter()
-                .filter(|it| !into.contains(it))
-                .collect();
-            into.extend(new);
-        }
-        (_, Value::Null) => {}
-        (into, overlay) => *into = overlay,
-    }
-}
-
-/// Resolves `extends` by merging each service over its base.
-fn extend(
+/// Removes and returns the services that no active profile enables.
+fn take_disabled(
     document: &mut Value,
-    folder: &Path,
-    variables: &BTreeMap<String, String>,
-    warnings: &Warnings,
-) -> Result<()> {
-    for _ in 0..MAX_EXTENDS {
-        let services = document["services"].as_object();
-        let services = services.cloned().unwrap_or_default();
-        let extending = services
-            .iter()
-            .find(|(_, service)| !service["extends"].is_null());
-        let Some((name, service)) = extending else {
-            return Ok(());
-        };
-        let mut service = service.clone();
-        let extends = service
-            .as_object_mut()
-            .and_then(|fields| fields.remove("extends"));
-        let extends = extends.unwrap_or_default();
-        let base_name = extends
-            .as_str()
-            .or(extends["service"].as_str())
-            .unwrap_or(name);
-        let mut base = match extends["file"].as_str() {
-            Some(file) => {
-                read(&folder.join(file), variables, warnings)?["services"][base_name].take()
-            }
-            None => services.get(base_name).cloned().unwrap_or_default(),
-        };
-        if base.is_null() {
-            bail!("services.{name}.extends: there is no service {base_name:?}");
+    options: &Options,
+    variables: &Variables,
+) -> Result<Map<String, Value>> {
+    let mut active = options.profiles.clone();
+    if let ([], Some(list)) = (&active[..], variables.get("COMPOSE_PROFILES")) {
+        active = list.split(',').map(|it| it.trim().to_owned()).collect();
+    }
+    let is_enabled = |service: &Value, active: &[String]| {
+        let mut own = tree::texts(&service["profiles"]).peekable();
+        own.peek().is_none() || own.any(|own| active.iter().any(|it| it == own || it == "*"))
+    };
+    let services = tree::into_fields(document["services"].take());
+    let mut implied = Vec::new();
+    for name in &options.services {
+        match services.get(name) {
+            None => bail!("there is no service {name:?}"),
+            Some(service) if is_enabled(service, &active) => {}
+            Some(service) => implied.extend(tree::texts(&service["profiles"]).map(str::to_owned)),
         }
-        merge(&mut base, service, "");
-        document["services"][name] = base;
     }
-    bail!("services: `extends` is used too often, or forms a cycle")
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn later_files_override_earlier_ones() {
-        let mut base_value = json!({"web": {"image": "a", "command": ["x"], "ports": ["80"], "environment": {"A": 1}}});
-        let overlay = json!({"web": {"image": "b", "command": ["y"], "ports": ["80", "81"], "environment": {"B": 2}}});
-        merge(&mut base_value, overlay, "");
-        let web = json!({"image": "b", "command": ["y"], "ports": ["80", "81"], "environment": {"A": 1, "B": 2}});
-        assert_eq!(base_value["web"], web);
-    }
-
-    #[test]
-    fn env_files_are_read() {
-        let text = "# note\nA=1\nexport B='two words' # why\n\nC=\"x\\ny\"\nD=bare # note\n";
-        let pairs = env_file(text);
-        let pairs: Vec<(&str, &str)> = pairs
-            .iter()
-            .map(|(a, b)| (a.as_str(), b.as_str()))
-            .collect();
-        assert_eq!(
-            pairs,
-            [("A", "1"), ("B", "two words"), ("C", "x\ny"), ("D", "bare")]
-        );
-    }
-
-    #[test]
-    fn a_service_extends_another() {
-        let mut document = json!({"services": {
-            "base": {"image": "a", "tty": true}, "web": {"extends": "base", "image": "b"},
-        }});
-        let (variables, warnings) = (BTreeMap::new(), Warnings::default());
-        extend(&mut document, Path::new("."), &variables, &warnings).unwrap();
-        assert_eq!(
-            document["services"]["web"],
-            json!({"image": "b", "tty": true})
-        );
-        let mut cycle = json!({"services": {"a": {"extends": "b"}, "b": {"extends": "a"}}});
-        assert!(extend(&mut cycle, Path::new("."), &variables, &warnings).is_err());
-    }
+    active.extend(implied);
+    let (enabled, disabled) = services
+        .into_iter()
+        .partition(|(_, it)| is_enabled(it, &active));
+    document["services"] = Value::Object(enabled);
+    Ok(disabled)
 }

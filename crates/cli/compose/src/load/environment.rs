@@ -1,0 +1,134 @@
+//! Gives services the variables and labels that they take from files, or from the environment of the command.
+
+use std::path::Path;
+
+use anyhow::{Context, Result, bail};
+use serde_json::{Map, Value};
+
+use super::dotenv::{self, Format};
+use super::reader::Reader;
+use super::{Variables, tree};
+
+/// Where the content of a secret or config from a variable waits until the end, since the schema allows extensions.
+const PENDING_CONTENT: &str = "x-#content";
+
+/// Resolves what an included project takes from its own variables: `environment: [NAME]`, secrets and configs.
+pub fn pass_on(document: &mut Value, variables: &Variables, reader: &Reader<'_>) -> Result<()> {
+    tree::visit(document, "services.*.environment", |environment| {
+        for entry in environment.as_array_mut().into_iter().flatten() {
+            if let Some((name, value)) = variables.get_key_value(tree::text(entry)) {
+                reader.spend(0, value.len())?;
+                *entry = format!("{name}={value}").into();
+            }
+        }
+        Ok(())
+    })?;
+    for pattern in ["secrets.*", "configs.*"] {
+        tree::visit(document, pattern, |source| {
+            if let Some(value) = source["environment"]
+                .as_str()
+                .and_then(|name| variables.get(name))
+            {
+                reader.spend(0, value.len())?;
+                source[PENDING_CONTENT] = value.as_str().into();
+            }
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Resolves variables without a value, `env_file` and `label_file` in a converted document.
+pub fn resolve(document: &mut Value, variables: &Variables, reader: &Reader<'_>) -> Result<()> {
+    for pattern in ["secrets.*", "configs.*"] {
+        tree::update(document, pattern, |source| {
+            if let Some(content) = tree::take(source, PENDING_CONTENT) {
+                source["content"] = content;
+            }
+        });
+    }
+    tree::visit(document, "services.*.build", |build| {
+        let mut args = take_resolved(build, "args", variables, reader)?;
+        args.retain(|_, value| !value.is_null());
+        put(build, "args", Variables::new(), args);
+        Ok(())
+    })?;
+    tree::visit(document, "services.*", |service| {
+        let own = take_resolved(service, "environment", variables, reader)?;
+        let files = tree::take(service, "env_file").unwrap_or_default();
+        let found = read_env_files(&files, &own, variables, reader).context("env_file")?;
+        put(service, "environment", found, own);
+
+        let mut found = Variables::new();
+        for path in tree::texts(&tree::take(service, "label_file").unwrap_or_default()) {
+            let earlier = reader.copy(&found)?;
+            dotenv::read(
+                Path::new(path),
+                Format::Compose,
+                &[&earlier],
+                &mut found,
+                reader,
+            )
+            .context("label_file")?;
+        }
+        let own = tree::into_fields(tree::take(service, "labels").unwrap_or_default());
+        put(service, "labels", found, own);
+        Ok(())
+    })
+}
+
+/// Takes a mapping of variables, in which those without a value get the project's, if it has one.
+fn take_resolved(
+    parent: &mut Value,
+    key: &str,
+    variables: &Variables,
+    reader: &Reader<'_>,
+) -> Result<Map<String, Value>> {
+    let mut own = tree::into_fields(tree::take(parent, key).unwrap_or_default());
+    for (name, value) in own.iter_mut().filter(|(_, value)| value.is_null()) {
+        if let Some(found) = variables.get(name) {
+            reader.spend(0, found.len())?;
+            *value = found.as_str().into();
+        }
+    }
+    Ok(own)
+}
+
+/// Sets a key to what files gave, overridden by what the Compose file says, unless both are empty.
+fn put(parent: &mut Value, key: &str, from_files: Variables, own: Map<String, Value>) {
+    let all: Map<String, Value> = from_files
+        .into_iter()
+        .map(|(name, value)| (name, value.into()))
+        .chain(own)
+        .collect();
+    if !all.is_empty() {
+        parent[key] = Value::Object(all);
+    }
+}
+
+/// Reads a service's env files, which can refer to the project's variables, to the service's, and to earlier lines.
+fn read_env_files(
+    files: &Value,
+    own: &Map<String, Value>,
+    variables: &Variables,
+    reader: &Reader<'_>,
+) -> Result<Variables> {
+    let own: Variables = own
+        .iter()
+        .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.to_owned())))
+        .collect();
+    let mut found = Variables::new();
+    for file in tree::items(files) {
+        let path = Path::new(tree::text(&file["path"]));
+        if file["required"] == false && !path.exists() {
+            continue;
+        }
+        let format = match tree::text(&file["format"]) {
+            "" | ".env" => Format::Compose,
+            "raw" => Format::Raw,
+            other => bail!("unknown format {other:?}; write raw, or leave it out"),
+        };
+        dotenv::read(path, format, &[variables, &own], &mut found, reader)?;
+    }
+    Ok(found)
+}

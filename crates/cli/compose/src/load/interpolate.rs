@@ -1,0 +1,164 @@
+//! Replaces `$NAME` and `${NAME}`, with all forms of default values, in Compose files and env files.
+
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+
+use super::reader::Reader;
+use super::{Variables, tree};
+
+/// Maximum nesting of defaults, as in `${A:-${B:-c}}`.
+const MAX_DEPTH: usize = 64;
+
+/// Replaces variables in all strings of a document. Keys stay as they are.
+pub fn document(
+    value: &mut Value,
+    path: &str,
+    variables: &Variables,
+    reader: &Reader<'_>,
+) -> Result<()> {
+    match value {
+        Value::String(template) if template.contains('$') => {
+            *template = text(template, &[variables], reader).with_context(|| path.to_owned())?;
+        }
+        Value::Array(items) => {
+            for (idx, item) in items.iter_mut().enumerate() {
+                document(item, &format!("{path}[{idx}]"), variables, reader)?;
+            }
+        }
+        Value::Object(fields) => {
+            for (key, value) in fields {
+                let path = tree::join(path, key);
+                reader.spend(0, path.len())?;
+                document(value, &path, variables, reader)?;
+            }
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// Replaces the variables in a text, each from the first of the `sources` that has it.
+pub fn text(template: &str, sources: &[&Variables], reader: &Reader<'_>) -> Result<String> {
+    let mut expansion = Expansion {
+        sources,
+        reader,
+        out: String::new(),
+    };
+    expansion.template(template, 0)?;
+    Ok(expansion.out)
+}
+
+/// The value of a variable in the first of the `sources` that has it.
+pub fn lookup<'a>(sources: &[&'a Variables], name: &str) -> Option<&'a String> {
+    sources.iter().find_map(|source| source.get(name))
+}
+
+struct Expansion<'a> {
+    sources: &'a [&'a Variables],
+    reader: &'a Reader<'a>,
+    out: String,
+}
+
+impl Expansion<'_> {
+    fn template(&mut self, mut rest: &str, depth: usize) -> Result<()> {
+        if depth > MAX_DEPTH {
+            bail!("defaults are nested more than {MAX_DEPTH} deep");
+        }
+        while let Some((before, after)) = rest.split_once('$') {
+            self.out.push_str(before);
+            rest = match (split_name(after), after.strip_prefix('{')) {
+                (_, Some(braced)) => self.braced(braced, depth)?,
+                (("", _), _) => {
+                    self.out.push('$');
+                    after.strip_prefix('$').unwrap_or(after)
+                }
+                ((name, after), _) => {
+                    self.variable(name)?;
+                    after
+                }
+            };
+        }
+        self.out.push_str(rest);
+        Ok(())
+    }
+
+    fn variable(&mut self, name: &str) -> Result<()> {
+        match lookup(self.sources, name) {
+            Some(value) => {
+                self.reader.spend(0, value.len())?;
+                self.out.push_str(value);
+            }
+            None => self.reader.warn(format!(
+                "the variable {name} is not set; using an empty string"
+            )),
+        }
+        Ok(())
+    }
+
+    /// Expands what follows `${`, and returns the text after its closing brace.
+    fn braced<'t>(&mut self, text: &'t str, depth: usize) -> Result<&'t str> {
+        const INVALID: &str = "expected ${NAME} or a form such as ${NAME:-default}; write a literal dollar sign as $$";
+        let (name, rule) = split_name(text);
+        if name.is_empty() {
+            bail!(INVALID);
+        }
+        if let Some(rest) = rule.strip_prefix('}') {
+            self.variable(name)?;
+            return Ok(rest);
+        }
+        // With a colon, an empty variable counts as unset.
+        let value = lookup(self.sources, name);
+        let (rule, is_set) = match rule.strip_prefix(':') {
+            Some(rule) => (rule, value.is_some_and(|value| !value.is_empty())),
+            None => (rule, value.is_some()),
+        };
+        let (operator, rest) = rule.split_at_checked(1).context(INVALID)?;
+        let end = closing_brace(rest).context(INVALID)?;
+        match (operator, is_set) {
+            ("-" | "?", true) => self.variable(name)?,
+            ("-", false) | ("+", true) => self.template(&rest[..end], depth + 1)?,
+            ("+", false) => {}
+            ("?", false) => {
+                self.out.clear();
+                self.template(&rest[..end], depth + 1)?;
+                let separator = if self.out.is_empty() { "" } else { ": " };
+                let reason = self.out.replace(char::is_control, " ");
+                bail!("the variable {name} is required{separator}{reason}");
+            }
+            _ => bail!(INVALID),
+        }
+        Ok(&rest[end + 1..])
+    }
+}
+
+/// Splits a text after the name of a variable at its start, which may be empty.
+fn split_name(text: &str) -> (&str, &str) {
+    if text.starts_with(|c: char| c.is_ascii_digit()) {
+        return ("", text);
+    }
+    let end = text.find(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    text.split_at(end.unwrap_or(text.len()))
+}
+
+/// The brace that ends a default value: the matching one, or else the last of the line. Like Compose, this does not
+/// count a brace that directly follows an opening one.
+fn closing_brace(text: &str) -> Option<usize> {
+    let (mut open, mut last, mut is_counted) = (1, None, true);
+    for (idx, byte) in text
+        .bytes()
+        .enumerate()
+        .take_while(|(_, byte)| *byte != b'\n')
+    {
+        if byte == b'}' {
+            last = Some(idx);
+            open -= usize::from(is_counted);
+        }
+        if open == 0 {
+            break;
+        }
+        let opens = is_counted && byte == b'{';
+        open += usize::from(opens);
+        is_counted = !opens;
+    }
+    last
+}

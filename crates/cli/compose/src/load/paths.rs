@@ -1,0 +1,128 @@
+//! Makes the paths of a project absolute, each relative to the folder of the file that it belongs to.
+
+use std::path::{Component, Path, PathBuf};
+
+use anyhow::{Result, bail};
+use serde_json::Value;
+
+use super::reader::{Reader, show};
+use super::tree;
+
+const FILES: [&str; 7] = [
+    "services.*.build.ssh.*",
+    "services.*.develop.watch.*.path",
+    "services.*.env_file.*.path",
+    "services.*.extends.file",
+    "services.*.label_file.*",
+    "configs.*.file",
+    "secrets.*.file",
+];
+const BUILD_CONTEXTS: [&str; 2] = [
+    "services.*.build.context",
+    "services.*.build.additional_contexts.*",
+];
+
+/// Resolves the paths of a document in long form.
+pub fn resolve(document: &mut Value, folder: &Path, reader: &Reader<'_>) {
+    let absolute = |value: &mut Value| {
+        if let Value::String(text) = value {
+            let path = expand_home(Path::new(text), reader);
+            let path = if path.is_absolute() || is_windows_path(text) {
+                path
+            } else {
+                clean(&folder.join(path))
+            };
+            *text = path.to_string_lossy().into_owned();
+        }
+    };
+    for pattern in FILES {
+        tree::update(document, pattern, |path| {
+            if !is_remote(tree::text(path)) {
+                absolute(path);
+            }
+        });
+    }
+    for pattern in BUILD_CONTEXTS {
+        tree::update(document, pattern, |context| {
+            let text = tree::text(context);
+            if !text.is_empty()
+                && !is_remote(text)
+                && !text.starts_with("service:")
+                && !text.starts_with("github.com/")
+            {
+                absolute(context);
+            }
+        });
+    }
+    tree::update(document, "services.*.volumes.*", |mount| {
+        if mount["type"] == "bind" {
+            tree::update(mount, "source", absolute);
+        }
+    });
+    tree::update(document, "volumes.*", |volume| {
+        if volume["driver"] == "local" && volume["driver_opts"]["o"] == "bind" {
+            tree::update(volume, "driver_opts.device", absolute);
+        }
+    });
+}
+
+/// The absolute path of a Compose file, which must not be in a Git repository or a registry.
+pub fn local_file(folder: &Path, path: &Path) -> Result<PathBuf> {
+    if is_remote(&path.to_string_lossy()) {
+        bail!(
+            "Compose files are not fetched from Git repositories or registries; download the file and give its path"
+        );
+    }
+    Ok(clean(&folder.join(path)))
+}
+
+fn is_remote(path: &str) -> bool {
+    path.contains("://") || path.starts_with("git@")
+}
+
+/// Whether a path is absolute on Windows, as `C:\data` and `\\server\share` are.
+fn is_windows_path(path: &str) -> bool {
+    matches!(
+        path.as_bytes(),
+        [_, b':', b'/' | b'\\', ..] | [b'\\', b'\\', ..]
+    )
+}
+
+/// Replaces a leading `~` with the home directory.
+pub fn expand_home(path: &Path, reader: &Reader<'_>) -> PathBuf {
+    match (
+        path.to_str().and_then(|it| it.strip_prefix('~')),
+        &reader.home,
+    ) {
+        (Some(rest), Some(home)) => clean(&home.join(rest.trim_start_matches('/'))),
+        (Some(_), None) => {
+            reader.warn(format!(
+                "the ~ in {} is not expanded, because HOME is not set",
+                show(path)
+            ));
+            path.to_owned()
+        }
+        (None, _) => path.to_owned(),
+    }
+}
+
+/// Removes `.`, `..` and repeated slashes, without looking at the disk.
+pub fn clean(path: &Path) -> PathBuf {
+    let mut parts = Vec::new();
+    for part in path.components() {
+        match (part, parts.last()) {
+            (Component::CurDir, _) | (Component::ParentDir, Some(Component::RootDir)) => {}
+            (Component::ParentDir, Some(Component::Normal(_))) => drop(parts.pop()),
+            _ => parts.push(part),
+        }
+    }
+    if parts.is_empty() {
+        parts.push(Component::CurDir);
+    }
+    parts.into_iter().collect()
+}
+
+/// [`clean`] for a path in a container.
+pub fn clean_text(path: &str) -> String {
+    clean(Path::new(path)).to_string_lossy().into_owned()
+}

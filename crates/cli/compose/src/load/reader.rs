@@ -1,0 +1,154 @@
+//! Reads a project's files however they were saved, and keeps the project within limits that only a bomb reaches.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail};
+use serde_json::Value;
+
+use super::{Variables, tree};
+use crate::mapping::Warnings;
+
+/// Maximum size of one file.
+const MAX_FILE_BYTES: u64 = 16 << 20;
+/// Maximum number of times that a project reads a file.
+const MAX_READS: usize = 10_000;
+/// Maximum number of values in a project, once aliases, `extends`, `include` and port ranges are expanded.
+const MAX_VALUES: usize = 2_000_000;
+/// Maximum size of the text that a project reads and that its aliases and variables expand to.
+const MAX_TEXT_BYTES: usize = 256 << 20;
+
+/// The file name that stands for standard input.
+pub const STDIN: &str = "-";
+
+/// What all steps of one load share.
+pub struct Reader<'a> {
+    /// What `~` stands for.
+    pub home: Option<PathBuf>,
+    warnings: &'a Warnings,
+    warned: RefCell<BTreeSet<String>>,
+    reads: Cell<usize>,
+    values: Cell<usize>,
+    text_bytes: Cell<usize>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(warnings: &'a Warnings, home: Option<PathBuf>) -> Self {
+        Self {
+            home,
+            warnings,
+            warned: RefCell::default(),
+            reads: Cell::new(0),
+            values: Cell::new(0),
+            text_bytes: Cell::new(0),
+        }
+    }
+
+    /// Warns, unless the same was said before.
+    pub fn warn(&self, note: String) {
+        if self.warned.borrow_mut().insert(note.clone()) {
+            self.warnings.push(note);
+        }
+    }
+
+    /// Accounts for values and text that are about to be created.
+    pub fn spend(&self, values: usize, text_bytes: usize) -> Result<()> {
+        if add(&self.values, values) > MAX_VALUES {
+            bail!(
+                "the project expands to more than {MAX_VALUES} values; look for aliases or includes that multiply each other"
+            );
+        }
+        if add(&self.text_bytes, text_bytes) > MAX_TEXT_BYTES {
+            let limit = MAX_TEXT_BYTES >> 20;
+            bail!(
+                "the project expands to more than {limit} MiB; look for aliases or variables that multiply each other"
+            );
+        }
+        Ok(())
+    }
+
+    /// Accounts for a value that is about to be copied or walked once more.
+    pub fn spend_on(&self, value: &Value) -> Result<()> {
+        let mut pending = vec![value];
+        while let Some(value) = pending.pop() {
+            self.spend(1, value.as_str().map_or(0, str::len))?;
+            pending.extend(tree::items(value));
+            for (key, value) in tree::fields(value) {
+                self.spend(0, key.len())?;
+                pending.push(value);
+            }
+        }
+        Ok(())
+    }
+
+    /// Clones variables, and accounts for the copy.
+    pub fn copy(&self, variables: &Variables) -> Result<Variables> {
+        self.spend(
+            variables.len(),
+            variables
+                .iter()
+                .map(|(name, value)| name.len() + value.len())
+                .sum(),
+        )?;
+        Ok(variables.clone())
+    }
+
+    /// Reads a file as UTF-8 without a byte order mark. UTF-16 is converted; other bytes are left as they are.
+    pub fn bytes(&self, path: &Path) -> Result<Vec<u8>> {
+        let read = || {
+            if add(&self.reads, 1) > MAX_READS {
+                bail!(
+                    "the project reads more than {MAX_READS} files; look for includes that multiply each other"
+                );
+            }
+            let source: Box<dyn Read> = if path == Path::new(STDIN) {
+                Box::new(std::io::stdin())
+            } else {
+                Box::new(std::fs::File::open(path)?)
+            };
+            let mut bytes = Vec::new();
+            if source.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)? as u64 > MAX_FILE_BYTES {
+                bail!("it is larger than {} MiB", MAX_FILE_BYTES >> 20);
+            }
+            self.spend(0, bytes.len())?;
+            to_utf8(bytes)
+        };
+        read().with_context(|| format!("cannot read {}", show(path)))
+    }
+}
+
+/// A path for messages. It may come from a file, so control characters are escaped.
+pub fn show(path: &Path) -> String {
+    if path == Path::new(STDIN) {
+        return "standard input".to_owned();
+    }
+    path.to_string_lossy().escape_debug().to_string()
+}
+
+fn add(counter: &Cell<usize>, amount: usize) -> usize {
+    counter.set(counter.get().saturating_add(amount));
+    counter.get()
+}
+
+fn to_utf8(bytes: Vec<u8>) -> Result<Vec<u8>> {
+    let (units, decode): (&[u8], fn(_) -> u16) = match &bytes[..] {
+        [0xef, 0xbb, 0xbf, rest @ ..] => return Ok(rest.to_vec()),
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => {
+            bail!("it is not UTF-8 or UTF-16 text; save it as UTF-8")
+        }
+        [0xff, 0xfe, rest @ ..] => (rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => (rest, u16::from_be_bytes),
+        [_, 0, ..] => (&bytes, u16::from_le_bytes),
+        [0, _, ..] => (&bytes, u16::from_be_bytes),
+        _ => return Ok(bytes),
+    };
+    let pairs = units.chunks_exact(2);
+    let is_whole = pairs.remainder().is_empty();
+    let units: Vec<u16> = pairs.map(|pair| decode([pair[0], pair[1]])).collect();
+    let text = String::from_utf16(&units).ok().filter(|_| is_whole);
+    Ok(text
+        .context("it is not valid UTF-16 text; save it as UTF-8")?
+        .into_bytes())
+}
