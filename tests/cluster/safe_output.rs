@@ -62,7 +62,7 @@ async fn commands_never_print_secret_values() {
     std::fs::write(&path, format!("token: {}\nb: c: d\n", VALUES[1])).unwrap();
     check(&["status", "--kubeconfig", file], "line 2");
     check(&["compose", "-f", file, "convert"], "line 2");
-    let compose = format!("services: {{a: {{environment: {{KEY: {}$}}}}}}", VALUES[1]);
+    let compose = format!("x-a:\n  KEY: {}${{", VALUES[1]);
     std::fs::write(&path, compose).unwrap();
     check(&["compose", "-f", file, "convert"], "KEY");
 }
