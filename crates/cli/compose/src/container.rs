@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, bail};
-use kontiki_io::files;
 use serde_json::{Map, Value, json};
 
-use super::load::env_file;
 use super::mapping::{Mapping, scalar};
 use super::names::ProjectContext;
 use super::units::{bytes, literal, seconds};
@@ -47,14 +45,14 @@ pub fn set(fields: &mut Map<String, Value>, name: &str, value: impl Into<Value>)
 pub fn take(
     service: &mut Mapping<'_>,
     deploy: &mut Mapping<'_>,
-    names: &ProjectContext,
+    _names: &ProjectContext,
     variables: &BTreeMap<String, String>,
 ) -> Result<PodFields> {
     let (mut container, mut pod) = (Map::new(), Map::new());
     let entrypoint = command_line(service, "entrypoint")?;
     set(&mut container, "command", entrypoint);
     set(&mut container, "args", command_line(service, "command")?);
-    let env = environment(service, names, variables)?;
+    let env = environment(service, variables)?;
     set(&mut container, "env", env);
     set(&mut container, "workingDir", service.text("working_dir")?);
     let flags = [("stdin_open", "stdin"), ("tty", "tty")];
@@ -116,26 +114,12 @@ fn command_line(service: &mut Mapping<'_>, key: &str) -> Result<Option<Value>> {
     Ok(Some(json!(command_line)))
 }
 
-/// Merges `env_file` and `environment`, which takes precedence. A name without a value inherits the shell's.
+/// The variables of a container. A name without a value inherits the shell's.
 fn environment(
     service: &mut Mapping<'_>,
-    names: &ProjectContext,
     variables: &BTreeMap<String, String>,
 ) -> Result<Vec<Value>> {
     let mut env = BTreeMap::new();
-    for item in service.list("env_file") {
-        let (path, is_required) = match &item {
-            Value::Object(fields) => (
-                scalar(fields.get("path").unwrap_or(&Value::Null))?,
-                fields.get("required") != Some(&false.into()),
-            ),
-            path => (scalar(path)?, true),
-        };
-        let path = names.folder.join(path);
-        if is_required || path.exists() {
-            env.extend(env_file(&files::read(&path)?));
-        }
-    }
     for (name, value) in service.pairs("environment")? {
         if let Some(value) = value.or_else(|| variables.get(&name).cloned()) {
             env.insert(name, value);

@@ -12,8 +12,7 @@ extern crate kontiki_io;
 pub mod apply;
 pub mod build;
 mod container;
-mod interpolate;
-mod load;
+pub mod load;
 mod mapping;
 mod mounts;
 mod names;
@@ -25,6 +24,6 @@ mod service;
 mod tests;
 mod units;
 
-pub use load::load;
+pub use load::{Loaded, Options, load};
 pub use mapping::Warnings;
 pub use project::{Project, convert};

@@ -50,6 +50,7 @@ pub fn convert(
         folder,
         document,
         variables,
+        ..
     } = loaded;
     let mut file = Mapping::new("", document, warnings)?;
     let in_file = file.text("name")?;

@@ -8,7 +8,14 @@ use super::*;
 fn conversion_matches_golden_file() {
     let folder = PathBuf::from(concat!(env!("CARGO_MANIFEST_DIR"), "/src/tests"));
     let warnings = Warnings::default();
-    let mut loaded = load(&[folder.join("compose.yaml")], &warnings).unwrap();
+    let mut loaded = load(
+        &Options {
+            files: vec![folder.join("compose.yaml")],
+            ..Options::default()
+        },
+        &warnings,
+    )
+    .unwrap();
     loaded.folder = PathBuf::from("/srv/shop");
     let project = convert(loaded, None, &[], &warnings).unwrap();
     let warnings = warnings

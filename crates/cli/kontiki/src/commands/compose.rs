@@ -99,7 +99,13 @@ pub async fn run(args: Args) -> Result<()> {
 /// Loads and converts the project, and prints the conversion's notes.
 fn read(args: &Args) -> Result<Project> {
     let warnings = Warnings::default();
-    let loaded = kontiki_compose::load(&args.file, &warnings)?;
+    let options = kontiki_compose::Options {
+        files: args.file.clone(),
+        project_name: args.project_name.clone(),
+        profiles: args.profile.clone(),
+        ..Default::default()
+    };
+    let loaded = kontiki_compose::load(&options, &warnings)?;
     let name = args.project_name.as_deref();
     let project = kontiki_compose::convert(loaded, name, &args.profile, &warnings)?;
     if !matches!(args.action, Action::Down { .. }) {
