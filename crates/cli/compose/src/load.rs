@@ -71,7 +71,7 @@ pub struct Loaded {
     /// The folder that paths were relative to.
     pub folder: PathBuf,
     /// What `docker compose config --format json` prints, except that `$` is not doubled, extensions (`x-`) and `models`
-    /// are kept, and secrets and configs from a variable have its value as their `content`.
+    /// are kept, `label_file` is gone like `env_file`, and secrets and configs from a variable have its value as their `content`.
     pub document: Value,
     /// The services that no active profile enables. Their `env_file` and `label_file` are not read.
     pub disabled: Map<String, Value>,

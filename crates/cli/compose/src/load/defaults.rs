@@ -62,6 +62,11 @@ fn complete_service(service: &mut Value) {
     if !has_own_network && tree::fields(&service["networks"]).next().is_none() {
         service["networks"] = json!({"default": null});
     }
+    if let Some(scale) = service.get("scale").cloned() {
+        tree::update(service, "deploy", |deploy| {
+            tree::set_default(deploy, "replicas", scale.clone())
+        });
+    }
     if service["pull_policy"] == "if_not_present" {
         service["pull_policy"] = "missing".into();
     }

@@ -33,13 +33,11 @@ const NAMED_LISTS: [&str; 20] = [
 ];
 
 enum Rule {
-    /// Mappings are merged key by key, lists are concatenated, and scalars are replaced.
+    /// Mappings are merged key by key, lists get the entries that they lack, and scalars are replaced.
     ByType,
     Replace,
-    /// Both sides become lists of `NAME=value`, which are concatenated.
+    /// Both sides become lists of `NAME=value` first.
     Pairs,
-    /// Like `Pairs`, but a name may have several values.
-    Hosts,
     /// Both sides are brought into their long form first.
     Expanded(fn(&mut Value)),
     /// The options of one driver mean nothing to another.
@@ -58,7 +56,7 @@ fn rule(path: &[&str]) -> Rule {
             | ["dns" | "dns_opt" | "dns_search" | "env_file" | "label_file" | "tmpfs"]
             | ["build", "additional_contexts" | "args" | "labels"]
             | ["deploy", "labels"] => Rule::Pairs,
-            ["extra_hosts"] | ["build", "extra_hosts"] => Rule::Hosts,
+            ["extra_hosts"] | ["build", "extra_hosts"] => Rule::Pairs,
             ["build"] => Rule::Expanded(long_form::build),
             ["depends_on"] => Rule::Expanded(long_form::dependencies),
             ["models" | "networks"] => Rule::Expanded(long_form::names),
@@ -81,13 +79,6 @@ pub fn merge(base: &mut Value, mut overlay: Value, path: &[&str]) -> Result<()> 
         Rule::Pairs => {
             *base = pairs(base.take()).with_context(place)?.into();
             overlay = pairs(overlay).with_context(place)?.into();
-        }
-        Rule::Hosts => {
-            let known = pairs(base.take()).with_context(place)?;
-            let mut added = pairs(overlay).with_context(place)?;
-            let index: HashSet<&Value> = known.iter().collect();
-            added.retain(|host| !index.contains(host));
-            (*base, overlay) = (known.into(), added.into());
         }
         Rule::Expanded(expand) => {
             expand(base);
@@ -118,7 +109,14 @@ pub fn merge(base: &mut Value, mut overlay: Value, path: &[&str]) -> Result<()> 
                 }
             }
         }
-        (Value::Array(items), Value::Array(overlay)) => items.extend(overlay),
+        (Value::Array(items), Value::Array(overlay)) => {
+            let mut known: HashSet<Value> = items.iter().cloned().collect();
+            items.extend(
+                overlay
+                    .into_iter()
+                    .filter(|item| known.insert(item.clone())),
+            );
+        }
         (Value::Object(_), _) => bail!(
             "{}: expected a mapping, like the value that it overrides",
             place()

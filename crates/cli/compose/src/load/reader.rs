@@ -133,7 +133,7 @@ fn add(counter: &Cell<usize>, amount: usize) -> usize {
 }
 
 fn to_utf8(bytes: Vec<u8>) -> Result<Vec<u8>> {
-    let (units, decode): (&[u8], fn([u8; 2]) -> u16) = match &bytes[..] {
+    let (units, decode): (&[u8], fn(_) -> u16) = match &bytes[..] {
         [0xef, 0xbb, 0xbf, rest @ ..] => return Ok(rest.to_vec()),
         [0xff, 0xfe, 0, 0, ..] | [0, 0, ..] => {
             bail!("it is not UTF-8 or UTF-16 text; save it as UTF-8")

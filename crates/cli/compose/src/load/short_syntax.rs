@@ -26,6 +26,9 @@ pub fn ports(text: &str) -> Result<Vec<Value>> {
         bail!("expected an IP address before the ports");
     }
     let (first, last) = range(target)?;
+    if first == 0 {
+        bail!("the port of the container cannot be 0");
+    }
     let published = (!published.is_empty())
         .then(|| range(published))
         .transpose()?;

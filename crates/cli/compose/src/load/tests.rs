@@ -213,6 +213,18 @@ fn env_files_in_utf16_are_read() {
     );
 }
 
+/// Without a line break after it, Compose makes it the value of a variable that has no name.
+#[test]
+fn a_name_alone_at_the_end_of_an_env_file_is_passed_on() {
+    let loaded = load_case(
+        "env: A=1\n--- compose.yaml\nservices: {a: {image: a, env_file: a.env}}\n--- a.env unterminated\nA",
+    );
+    assert_eq!(
+        loaded.document["services"]["a"]["environment"],
+        serde_json::json!({"A": "1"})
+    );
+}
+
 #[test]
 fn a_missing_file_is_an_error_of_its_own() {
     let case = &Case::parse_all("=== case\n")[0];

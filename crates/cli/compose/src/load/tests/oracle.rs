@@ -83,6 +83,9 @@ pub fn comparable(mut document: Value) -> Value {
             }
         });
     }
+    tree::update(&mut document, "services.*", |service| {
+        drop(tree::take(service, "label_file"))
+    });
     // Compose prints these with the names of Go's fields, or with placeholders.
     tree::update(&mut document, "services.*.blkio_config.*.*", |device| {
         *device = tree::fields(device)
@@ -97,6 +100,11 @@ pub fn comparable(mut document: Value) -> Value {
     tree::update(&mut document, "services.*.build.ssh", |keys| {
         if keys.is_object() {
             *keys = tree::fields(keys).map(|(id, _)| id.as_str()).collect();
+        }
+    });
+    tree::update(&mut document, "services.*.ulimits.*", |limit| {
+        if *limit == 0 {
+            *limit = serde_json::json!({});
         }
     });
     drop_extensions(&mut document);
