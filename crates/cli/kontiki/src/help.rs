@@ -116,6 +116,8 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("apply -f manifests/ -n shop", "the same for a directory"),
     ("apply -k overlays/prod", "the same for a kustomization"),
     ("compose up --wait", "run compose.yaml"),
+    ("compose logs -f web", "follow the output of a service"),
+    ("compose exec db sh", "open a shell in it"),
     ("compose convert", "print it as Kubernetes objects"),
     ("image load web:v1", "copy a local image to all nodes"),
     ("history", "what was changed or deleted lately"),
