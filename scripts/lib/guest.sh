@@ -115,7 +115,7 @@ load_busybox() {
 # What Kontiki could leave behind, as sorted lines. It leaves out what Docker, apt, systemd and the checks write by themselves, the
 # caches of commands, and the files of firewalld, which keeps backups of them.
 machine_state() {
-    local skipped=(/etc/firewalld /root/kontiki /root/.cache /root/.kube/cache /var/cache /var/tmp
+    local skipped=(/etc/firewalld /root/kontiki /root/.cache /root/.kube/cache /var/{backups,cache,tmp}
         /var/lib/{apt,containerd,docker,dpkg,systemd} /var/log/{apt,dpkg.log,journal}) path pruned=()
     for path in "${skipped[@]}"; do
         pruned+=(-path "$path" -prune -o)
