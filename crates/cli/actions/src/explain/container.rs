@@ -13,6 +13,10 @@ const LISTS: [(&str, &str, &str); 2] = [
     ("containers", "containerStatuses", "Container"),
 ];
 
+/// The longest run that counts as part of a crash loop, and by how much the runs of one may differ.
+const MAX_LOOP_RUN_MS: u64 = 120_000;
+const RUN_MARGIN_MS: u64 = 10_000;
+
 /// A container with all that is known about it.
 struct Container<'a> {
     /// Such as `Init container migrate`.
@@ -29,7 +33,9 @@ pub async fn causes(reader: &Reader<'_>, pod: &Value, events: &[Value]) -> Vec<C
         for spec in items(&pod["spec"][specs]) {
             let name = text(&spec["name"]);
             let mut statuses = items(&pod["status"][statuses]).iter();
-            let Some(status) = statuses.find(|it| it["name"] == name && it["ready"] != true) else {
+            let is_suspect =
+                |it: &Value| it["ready"] != true || has_just_restarted(it, reader.now_ms);
+            let Some(status) = statuses.find(|it| it["name"] == name && is_suspect(it)) else {
                 continue;
             };
             let path = format!("spec.{specs}{{{name}}}");
@@ -47,6 +53,28 @@ pub async fn causes(reader: &Reader<'_>, pod: &Value, events: &[Value]) -> Vec<C
     causes
 }
 
+/// Whether a pod may be in a crash loop, in which it looks ready for a moment after each restart.
+pub fn is_restarting(pod: &Value, now_ms: u64) -> bool {
+    let mut statuses = LISTS
+        .iter()
+        .flat_map(|(_, list, _)| items(&pod["status"][list]));
+    statuses.any(|status| has_just_restarted(status, now_ms))
+}
+
+/// Whether a container's current run is so short that it may still end as the last one did.
+fn has_just_restarted(status: &Value, now_ms: u64) -> bool {
+    let ms = |time: &Value| time::parse(text(time));
+    let last = &status["lastState"]["terminated"];
+    let (Some(finished_ms), Some(restarted_ms)) = (
+        ms(&last["finishedAt"]),
+        ms(&status["state"]["running"]["startedAt"]),
+    ) else {
+        return false;
+    };
+    let last_run_ms = finished_ms.saturating_sub(ms(&last["startedAt"]).unwrap_or(finished_ms));
+    now_ms.saturating_sub(restarted_ms) <= last_run_ms.min(MAX_LOOP_RUN_MS) + RUN_MARGIN_MS
+}
+
 impl Container<'_> {
     async fn cause(&self, reader: &Reader<'_>) -> Option<Cause> {
         let state = &self.status["state"];
@@ -61,7 +89,7 @@ impl Container<'_> {
         }
         if state["running"].is_object() {
             // A container in a crash loop runs for a moment each time, and fails its readiness probe on the way.
-            if last_exit.is_object() && self.is_young(last_exit, reader.now_ms) {
+            if has_just_restarted(self.status, reader.now_ms) {
                 return Some(self.exit(reader, last_exit, true).await);
             }
             return Some(self.not_ready(reader).await);
@@ -77,7 +105,7 @@ impl Container<'_> {
             "" | "ContainerCreating" | "PodInitializing" => self.slow_pull(reader.now_ms),
             "CreateContainerConfigError" => Some(
                 Cause::new(format!("{title} cannot be configured: {message}"))
-                    .remedy("The container starts by itself once that is mended."),
+                    .remedy("The container starts by itself once that is fixed."),
             ),
             reason if message.is_empty() => Some(Cause::new(format!("{title} waits: {reason}"))),
             _ => Some(Cause::new(format!("{title} cannot start: {message}"))),
@@ -95,19 +123,9 @@ impl Container<'_> {
         }
     }
 
-    /// Whether the current run is so short that it may still end as the last one did.
-    fn is_young(&self, last_exit: &Value, now_ms: u64) -> bool {
-        const MARGIN_MS: u64 = 10_000;
-        let ms = |time: &Value| time::parse(text(time)).unwrap_or(0);
-        let last_run_ms = ms(&last_exit["finishedAt"]).saturating_sub(ms(&last_exit["startedAt"]));
-        let run_ms = now_ms.saturating_sub(ms(&self.status["state"]["running"]["startedAt"]));
-        run_ms <= last_run_ms.min(6 * MARGIN_MS) + MARGIN_MS
-    }
-
     fn missing_image(&self, waiting_message: &str) -> Cause {
         // While the pull backs off, the status no longer says why it failed.
-        let is_failure = |it: &Value| text(&it["message"]).starts_with("Failed to pull image");
-        let failure = newest(&self.events, is_failure);
+        let failure = newest(&self.events, is_pull_failure);
         let (title, image) = (&self.title, text(&self.spec["image"]));
         Cause::new(format!("{title} cannot get its image {image}."))
             .detail(failure.map_or(waiting_message, |it| text(&it["message"])))
@@ -117,6 +135,10 @@ impl Container<'_> {
     fn slow_pull(&self, now_ms: u64) -> Option<Cause> {
         let is_pull = |it: &Value| matches!(text(&it["reason"]), "Pulling" | "Pulled");
         let pull = newest(&self.events, is_pull).filter(|it| it["reason"] == "Pulling")?;
+        // The next attempt at a pull that has failed is not a slow pull.
+        if self.events.iter().any(is_pull_failure) {
+            return Some(self.missing_image(""));
+        }
         let duration = time::human_since(last_seen_ms(pull)?, now_ms);
         let (title, image) = (&self.title, text(&self.spec["image"]));
         let summary = format!("{title} has been waiting {duration} for the pull of {image}.");
@@ -227,10 +249,14 @@ impl Container<'_> {
             Some(port) if message.contains("refused") => format!(
                 "Nothing listens on port {port} of the pod's address. Correct the port in `{kind}Probe`, or make the program listen on 0.0.0.0."
             ),
-            _ => format!("Mend what the probe checks, or correct `{kind}Probe`."),
+            _ => format!("Fix what the probe checks, or correct `{kind}Probe`."),
         };
         Cause::new(summary).detail(message).remedy(remedy)
     }
+}
+
+fn is_pull_failure(event: &Value) -> bool {
+    text(&event["message"]).starts_with("Failed to pull image")
 }
 
 /// What an exit code means by the shell's conventions.

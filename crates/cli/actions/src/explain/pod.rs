@@ -9,10 +9,10 @@ use serde_json::Value;
 use super::reader::{Lookup, Reader, condition, core, namespace_of, newest};
 use super::{Cause, claim, container, node};
 
-/// The most likely cause comes first. Empty if the pod is ready or has succeeded.
+/// The most likely cause comes first. Empty if the pod is healthy or has succeeded.
 pub async fn causes(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
     let is_deleted = pod["metadata"]["deletionTimestamp"].is_string();
-    if !is_deleted && (is_ready(pod) || pod.phase() == PodPhase::Succeeded) {
+    if !is_deleted && (is_healthy(pod, reader.now_ms) || pod.phase() == PodPhase::Succeeded) {
         return Vec::new();
     }
     let node_name = text(&pod["spec"]["nodeName"]);
@@ -41,6 +41,10 @@ pub async fn causes(reader: &Reader<'_>, pod: &Value) -> Vec<Cause> {
         causes.push(not_started(pod, &events, reader.now_ms));
     }
     causes
+}
+
+pub fn is_healthy(pod: &Value, now_ms: u64) -> bool {
+    is_ready(pod) && !container::is_restarting(pod, now_ms)
 }
 
 /// Users who may not read nodes are common, and need no note about it for every pod.

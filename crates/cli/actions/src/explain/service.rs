@@ -31,7 +31,7 @@ pub async fn explain(reader: &Reader<'_>, service: &Value) -> Result<Explanation
         let ports = items(&spec["ports"]).iter();
         causes.extend(ports.filter_map(|port| missing_target_port(name, port, &pods)));
     }
-    let pod = workload::unready_pod(pods);
+    let pod = workload::unhealthy_pod(pods, reader.now_ms);
     if let Some(pod) = &pod {
         causes.extend(pod::causes(reader, pod).await);
     }

@@ -199,15 +199,31 @@ async fn container_states_have_their_causes() {
 }
 
 #[tokio::test]
-async fn back_off_shows_why_the_pull_failed() {
+async fn pod_that_is_ready_between_crashes_is_explained() {
+    for (age_s, expected) in [(1, vec!["Container app exited with code 1."]), (90, vec![])] {
+        let mut pod = ready_pod();
+        let status = &mut pod["status"]["containerStatuses"][0];
+        status["lastState"] = crash_loop("Error", 1)["lastState"].clone();
+        status["state"]["running"]["startedAt"] = json!(ago(age_s));
+        assert_eq!(summaries(&[("pods/web", pod)]).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn back_off_and_retry_show_why_the_pull_failed() {
     let failure = "Failed to pull image \"shop:2\": manifest unknown";
     let events = json!([
         event("Warning", "Failed", failure, 60),
         event("Warning", "Failed", "Error: ImagePullBackOff", 5),
+        event("Normal", "Pulling", "", 2),
     ]);
-    let pod = pod(waiting("ImagePullBackOff"));
-    let explanation = explain(&[("pods/web", pod), ("/events", events)]).await;
-    assert_eq!(explanation.causes[0].details, [failure]);
+    for reason in ["ImagePullBackOff", "ContainerCreating"] {
+        let responses = [
+            ("pods/web", pod(waiting(reason))),
+            ("/events", events.clone()),
+        ];
+        assert_eq!(explain(&responses).await.causes[0].details, [failure]);
+    }
 }
 
 #[tokio::test]

@@ -53,7 +53,7 @@ pub async fn explain(
 
     let is_short = (pods.len() as u64) < n_desired || pods.is_empty();
     let mut causes = Vec::from_iter(creation_failure(reader, workload, is_short).await);
-    let pod = unready_pod(pods);
+    let pod = unhealthy_pod(pods, reader.now_ms);
     if let Some(pod) = &pod {
         causes.extend(pod::causes(reader, pod).await);
     }
@@ -82,11 +82,11 @@ pub async fn active_pods(
     Ok(pods)
 }
 
-/// The unready pod that says most: one that is still trying before one that has failed, and then the newest, which has the
+/// The unhealthy pod that says most: one that is still trying before one that has failed, and then the newest, which has the
 /// current template.
-pub fn unready_pod(pods: Vec<Value>) -> Option<Value> {
-    let unready = pods.into_iter().filter(|pod| !is_ready(pod));
-    unready.max_by_key(|pod| {
+pub fn unhealthy_pod(pods: Vec<Value>, now_ms: u64) -> Option<Value> {
+    let unhealthy = pods.into_iter().filter(|pod| !pod::is_healthy(pod, now_ms));
+    unhealthy.max_by_key(|pod| {
         let created = text(&pod["metadata"]["creationTimestamp"]).to_owned();
         (pod.phase() != PodPhase::Failed, created)
     })

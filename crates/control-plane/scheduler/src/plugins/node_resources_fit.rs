@@ -89,9 +89,11 @@ impl Plugin for NodeResourcesFit {
             parts.push(format!("fewer than {max_pods} pods on the node"));
         }
         for_each_insufficient(cycle, slot, |resource| {
-            let unit = if resource.name == "cpu" { "m" } else { "" };
-            let (request, free, name) = (resource.request, resource.free.max(0), resource.name);
-            parts.push(format!("{request}{unit} {name} free, has {free}{unit}"));
+            let name = resource.name;
+            // The request is rounded up and the free amount down, so that the request never seems to fit.
+            let request = amount(name, resource.request, MIB - 1);
+            let free = amount(name, resource.free.max(0), 0);
+            parts.push(format!("{request} {name} free, has {free}"));
         });
         parts.join("; ")
     }
@@ -128,5 +130,33 @@ fn insufficient_message(name: &str) -> Cow<'static, str> {
         "cpu" => "Insufficient cpu".into(),
         "memory" => "Insufficient memory".into(),
         other => format!("Insufficient {other}").into(),
+    }
+}
+
+const MIB: i64 = 1 << 20;
+
+/// An amount in the notation of manifests. Bytes are rounded down to whole MiB after `round_up` is added.
+fn amount(resource: &str, value: i64, round_up: i64) -> String {
+    let n_mib = value.saturating_add(round_up) / MIB;
+    match resource {
+        "cpu" => format!("{value}m"),
+        "memory" | "ephemeral-storage" if n_mib > 0 && n_mib % 1024 == 0 => {
+            format!("{}Gi", n_mib / 1024)
+        }
+        "memory" | "ephemeral-storage" => format!("{n_mib}Mi"),
+        _ => value.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn amounts_are_written_as_in_manifests() {
+        assert_eq!(amount("memory", 512 << 30, MIB - 1), "512Gi");
+        assert_eq!(amount("memory", 5 * MIB + 1, MIB - 1), "6Mi");
+        assert_eq!(amount("memory", 5 * MIB + 1, 0), "5Mi");
+        assert_eq!(amount("example.com/gpu", 2, MIB - 1), "2");
     }
 }
