@@ -1,9 +1,8 @@
 //! ReplicationController: defaults, validation and table columns (upstream `pkg/apis/core`). Its selector is a map of labels.
 
 use k8s_openapi::api::core::v1::{ReplicationController, ReplicationControllerSpec};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::field_path::Errors;
+use kontiki_apimachinery::field_path::{Errors, to_value};
 use kontiki_apimachinery::json::{child_mut, default_if_null, ensure_object, object_mut};
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind, Subresource};
 use serde_json::Value;
@@ -70,12 +69,14 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
         errors.required(path, "");
         return errors.0;
     };
-    if !selector.is_empty() {
-        let selector = LabelSelector {
-            match_labels: Some(selector),
-            ..LabelSelector::default()
-        };
-        workload::validate_template_matches(&mut errors, &path, template, Some(&selector));
+    // Unlike a label selector, this map may hold values that no label can have.
+    let metadata = template.metadata.as_ref();
+    let labels = metadata.and_then(|metadata| metadata.labels.as_ref());
+    let has_label =
+        |(key, value): (&String, &String)| labels.and_then(|labels| labels.get(key)) == Some(value);
+    if !selector.iter().all(has_label) {
+        let detail = "`selector` does not match template `labels`";
+        errors.invalid(path.child("metadata.labels"), to_value(&labels), detail);
     }
     pod_validation::template(&mut errors, &path, template);
     validate_always_running(&mut errors, &path, template, "ReplicationController");
@@ -123,6 +124,9 @@ mod tests {
         for (pointer, value, expected) in [
             ("/selector", json!({}), "spec.selector: Required value"),
             ("/selector/app", json!("y"),
+             "spec.template.metadata.labels: Invalid value: {\"app\":\"x\"}: `selector` does not \
+              match template `labels`"),
+            ("/selector/app", json!("-1"),
              "spec.template.metadata.labels: Invalid value: {\"app\":\"x\"}: `selector` does not \
               match template `labels`"),
             ("/replicas", json!(-1), "spec.replicas: Invalid value: -1: must be greater than or equal to 0"),
