@@ -183,7 +183,8 @@ fn parse_range(part: &str, bounds: &Bounds) -> Result<(u64, bool), String> {
     };
     let mut star = false;
     let (start, end) = match range.split_once('-') {
-        _ if range == "*" || range == "?" => {
+        // Upstream ignores whatever follows a star and a hyphen.
+        _ if matches!(range.split('-').next(), Some("*" | "?")) => {
             star = step.is_none_or(|step| step <= 1);
             (bounds.min, bounds.max)
         }
@@ -300,6 +301,7 @@ mod tests {
         for (schedule, tz, from, next) in [
             ("*/15 * * * *", None, "2026-01-01T00:00:00Z", "2026-01-01T00:15:00Z"),
             ("* * * * *", None, "2026-01-01T00:00:59.9Z", "2026-01-01T00:01:00Z"),
+            ("*-5 * * * *", None, "2026-01-01T00:26:00Z", "2026-01-01T00:27:00Z"),
             ("5/20 * * * *", None, "2026-01-01T00:26:00Z", "2026-01-01T00:45:00Z"),
             ("@hourly", None, "2026-01-01T00:00:00Z", "2026-01-01T01:00:00Z"),
             ("@weekly", None, "2026-01-01T00:00:00Z", "2026-01-04T00:00:00Z"),

@@ -109,7 +109,9 @@ fn default(job: &mut Value) {
     let labels = template.cloned().unwrap_or_default();
     // Such a Job inherits the labels in `prepare_create`, together with the generated ones.
     let awaits_selector = spec.get("manualSelector") != Some(&Value::Bool(true))
-        && spec.get("selector").is_none_or(Value::is_null);
+        && spec
+            .get("selector")
+            .is_none_or(|selector| selector["matchLabels"][CONTROLLER_UID_LABEL].is_null());
     let metadata = ensure_object(object, "metadata");
     let unlabelled = match metadata.get("labels") {
         Some(Value::Object(labels)) => labels.is_empty(),
@@ -176,7 +178,7 @@ fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
         && int(new, "/spec/completions") > COMPLETIONS_WARNING_THRESHOLD
         && int(new, "/spec/parallelism") > PARALLELISM_WARNING_THRESHOLD
     {
-        let warning = "In Indexed Jobs with a number of completions higher than 10^5 and a parallelism \
+        let warning = "spec: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism \
                        higher than 10^4, Kubernetes might not be able to track completedIndexes when a \
                        big number of indexes fail";
         warnings.push(warning.to_owned());

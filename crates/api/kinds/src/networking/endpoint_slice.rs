@@ -214,8 +214,8 @@ fn validate_ports(ports: &[Value]) -> Vec<FieldError> {
     errors
 }
 
-fn warnings(slice: &Value, _: Option<&Value>) -> Vec<String> {
-    if text(slice, "addressType") == "FQDN" {
+fn warnings(slice: &Value, old: Option<&Value>) -> Vec<String> {
+    if old.is_none() && text(slice, "addressType") == "FQDN" {
         return vec!["spec.addressType: FQDN endpoints are deprecated".to_owned()];
     }
     Vec::new()

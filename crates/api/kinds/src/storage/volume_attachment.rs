@@ -13,6 +13,7 @@ use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
 use crate::core::persistent_volume::validate_inline;
+use crate::pod_spec::default_volumes::default_network_storage;
 use crate::validation::{SPEC, decode_new, validate_immutable};
 
 const MAX_METADATA_BYTES: usize = 256 << 10;
@@ -50,6 +51,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     unconditional_update: false,
     returns_deleted: true,
     hooks: Hooks {
+        default,
         validate,
         validate_status,
         row,
@@ -57,6 +59,12 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     },
     ..BuiltIn::new::<VolumeAttachment>()
 });
+
+fn default(attachment: &mut Value) {
+    if let Some(Value::Object(volume)) = attachment.pointer_mut("/spec/source/inlineVolumeSpec") {
+        default_network_storage(volume);
+    }
+}
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();

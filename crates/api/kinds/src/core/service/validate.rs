@@ -15,9 +15,9 @@ use crate::addresses::{validate_cidr, validate_endpoint_ip};
 use crate::pod_spec::handlers;
 use crate::validation::{SPEC, decode_new};
 
-const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
+pub(super) const TOPOLOGY_MODE: &str = "service.kubernetes.io/topology-mode";
 /// The deprecated predecessor of [`TOPOLOGY_MODE`].
-const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
+pub(super) const TOPOLOGY_HINTS: &str = "service.kubernetes.io/topology-aware-hints";
 /// The predecessor of `spec.loadBalancerSourceRanges`.
 const SOURCE_RANGES: &str = "service.beta.kubernetes.io/load-balancer-source-ranges";
 const TYPES: &[&str] = &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];

@@ -3,9 +3,11 @@
 
 use kontiki_apimachinery::ip;
 use kontiki_apimachinery::json::{list, text};
+use kontiki_apimachinery::meta::Meta;
 use serde_json::Value;
 
 use super::is_headless;
+use super::validate::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 
 pub fn warnings(service: &Value, _: Option<&Value>) -> Vec<String> {
     let each = |field: &str, warn: fn(&str, &str) -> Vec<String>| -> Vec<String> {
@@ -16,7 +18,13 @@ pub fn warnings(service: &Value, _: Option<&Value>) -> Vec<String> {
             .flat_map(|(i, item)| warn(&format!("spec.{field}[{i}]"), item))
             .collect()
     };
-    let mut warnings = each("clusterIPs", ip::warnings);
+    let mut warnings = Vec::new();
+    if Meta::new(service).annotation(TOPOLOGY_HINTS).is_some() {
+        warnings.push(format!(
+            "annotation {TOPOLOGY_HINTS} is deprecated, please use {TOPOLOGY_MODE} instead"
+        ));
+    }
+    warnings.extend(each("clusterIPs", ip::warnings));
     if list(service, "/spec/clusterIPs").is_empty() {
         // A new Service gets `clusterIPs` from `clusterIP` later.
         let first = text(service, "/spec/clusterIP");
@@ -97,5 +105,17 @@ mod tests {
         );
         let plain = json!({"spec": {"clusterIP": "10.96.0.7", "sessionAffinity": "None"}});
         assert_eq!(warnings(&plain, None), [""; 0]);
+    }
+
+    #[test]
+    fn old_topology_annotation_is_deprecated() {
+        let service = json!({"metadata": {"annotations": {TOPOLOGY_HINTS: "auto"}}});
+        assert_eq!(
+            warnings(&service, None),
+            [
+                "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use \
+              service.kubernetes.io/topology-mode instead"
+            ]
+        );
     }
 }
