@@ -182,7 +182,7 @@ impl ApiServer {
         let validated = self
             .registry()
             .validate_update(kind, target.subresource, new, old)?;
-        if part.is_none() {
+        if target.subresource.is_none() {
             warnings.extend(kind.warnings(&validated.object, Some(old)));
         }
         request
