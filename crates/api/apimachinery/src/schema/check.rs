@@ -36,7 +36,7 @@ pub fn check(schema: &Schema, value: &mut Value) -> Result<Checked, Error> {
     walk(schema, value, false)
 }
 
-/// Like `check`, but for an applied configuration: zero values are kept, because they reset existing values.
+/// Like `check`, but for an applied configuration: nulls and zero values are kept, because they reset existing values.
 pub fn check_applied(schema: &Schema, value: &mut Value) -> Result<Checked, Error> {
     walk(schema, value, true)
 }
@@ -63,7 +63,7 @@ enum Step<'a> {
 }
 
 struct Walk<'a> {
-    /// Whether to keep zero values that Go would omit.
+    /// Whether to keep nulls, and zero values that Go would omit.
     keeps_zeros: bool,
     checked: Checked,
     path: Vec<Step<'a>>,
@@ -159,8 +159,7 @@ impl<'a> Walk<'a> {
                 self.value(&field.schema, value)?;
                 self.path.pop();
             }
-            let keeps_zero = field.keeps_zero || self.keeps_zeros;
-            if value.is_null() || (!keeps_zero && is_zero(value)) {
+            if !self.keeps_zeros && (value.is_null() || (!field.keeps_zero && is_zero(value))) {
                 pruned.push(key.clone());
             }
         }

@@ -131,7 +131,7 @@ impl Compiler<'_> {
             .insert(definition.to_owned(), recursive.clone());
         let required = schema.get("required").and_then(Value::as_array);
         let is_required = |field: &str| {
-            super::rules::is_always_written(definition, field)
+            super::rules::was_required(definition, field)
                 || required.is_some_and(|list| list.iter().any(|name| name == field))
         };
         let omitted = protobuf::omitted_when_zero(definition);

@@ -247,18 +247,10 @@ static ATOMIC_STRUCTS: &[&str] = &[
     "io.k8s.apimachinery.pkg.apis.meta.v1.LabelSelector",
 ];
 
-/// Fields that Go always writes, although the OpenAPI schema calls them optional.
-#[rustfmt::skip]
-const ALWAYS_WRITTEN: &[(&str, &[&str])] = &[
-    ("io.k8s.api.apps.v1.ControllerRevision", &["revision"]),
-    ("io.k8s.api.discovery.v1.EndpointSlice", &["endpoints"]),
-    ("io.k8s.api.policy.v1.PodDisruptionBudgetStatus", &["currentHealthy", "desiredHealthy", "disruptionsAllowed", "expectedPods"]),
-    ("io.k8s.api.scheduling.v1.PriorityClass", &["value"]),
-];
-
-pub(super) fn is_always_written(definition: &str, field: &str) -> bool {
-    let mut rows = ALWAYS_WRITTEN.iter();
-    rows.any(|(name, fields)| *name == definition && fields.contains(&field))
+/// Whether a field counts as required although the OpenAPI schema calls it optional. Older schemas require it, and clients that
+/// were generated from them reject null.
+pub(super) fn was_required(definition: &str, field: &str) -> bool {
+    (definition, field) == ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
 }
 
 /// The rule of a field of a definition such as `io.k8s.api.core.v1.PodSpec`.

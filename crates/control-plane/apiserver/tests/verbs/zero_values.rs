@@ -5,7 +5,7 @@ use kontiki_apiserver::testing::{self, MemoryStore, create, creation, deployment
 use kontiki_state::Proposal;
 use serde_json::json;
 
-use super::{create_empty, get, merge, patch, put};
+use super::{create_empty, force_apply, get, merge, patch, put};
 
 #[tokio::test]
 async fn unset_fields_are_stored_and_can_be_patched() {
@@ -49,4 +49,15 @@ async fn object_of_an_older_version_gains_zero_values_without_a_new_generation()
         new["spec"]["template"]["spec"]["securityContext"]["sysctls"][0]["value"],
         ""
     );
+}
+
+#[tokio::test]
+async fn applied_null_resets_its_field() {
+    let server = testing::server().await;
+    create(&server, "deployments.apps", "default", deployment("web", 3)).await;
+    let web = object("deployments.apps", "default", "web");
+    let config = json!({"metadata": {"creationTimestamp": null}, "spec": {"replicas": null}});
+    let applied = force_apply(&server, &web, "m", config).await.unwrap();
+    assert_eq!(applied["spec"]["replicas"], 1);
+    assert!(applied["metadata"]["creationTimestamp"].is_string());
 }
