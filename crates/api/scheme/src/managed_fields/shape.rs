@@ -103,6 +103,12 @@ impl<'a> Shape<'a> {
         matches!(self.schema, Some(Schema::Any))
     }
 
+    /// Whether a strategic merge patch replaces this field of a struct as a whole. Upstream has one such field.
+    pub fn patch_replaces_field(self, name: &str) -> bool {
+        name == "selector"
+            && matches!(self.schema, Some(Schema::Object(object)) if &*object.name == "PodDisruptionBudgetSpec")
+    }
+
     /// Whether a strategic merge patch merges the list here.
     pub fn patch_merges(self) -> bool {
         self.schema

@@ -104,11 +104,12 @@ fn merge_field(
         return Ok(());
     }
     let field = shape.field(&name);
+    let replaces = field.patch_replaces() || shape.patch_replaces_field(&name);
     match (original.get_mut(&name), value) {
         (_, Value::Null) => {
             original.remove(&name);
         }
-        (Some(Value::Object(current)), Value::Object(patch)) if !field.patch_replaces() => {
+        (Some(Value::Object(current)), Value::Object(patch)) if !replaces => {
             merge_fields(field, current, patch, repeats)?;
         }
         (Some(Value::Array(current)), Value::Array(patch)) if field.patch_merges() => {

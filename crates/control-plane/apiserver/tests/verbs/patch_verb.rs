@@ -152,3 +152,13 @@ async fn patched_metadata_is_validated() {
     .await;
     assert_eq!(patched["metadata"]["ownerReferences"], json!([owner]));
 }
+
+#[tokio::test]
+async fn strategic_patch_replaces_the_selector_of_a_budget() {
+    let (server, budgets) = (testing::server().await, "poddisruptionbudgets.policy");
+    let budget = |label: &str| json!({"metadata": {"name": "b"}, "spec": {"selector": {"matchLabels": {label: "x"}}}});
+    create(&server, budgets, "default", budget("old")).await;
+    let target = object(budgets, "default", "b");
+    let patched = patch(&server, &target, Strategic, budget("new")).await;
+    assert_eq!(patched.unwrap()["spec"], budget("new")["spec"]);
+}
