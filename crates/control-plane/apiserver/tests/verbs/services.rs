@@ -281,6 +281,14 @@ async fn requested_node_ports_must_be_possible_and_free() {
     let named_only = json!({"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false,
         "ports": [{"port": 80, "nodePort": 30_001}]});
     create(&server, "services", "default", service("a", named_only)).await;
+    let target = object("services", "default", "a");
+    for allocates in [true, false] {
+        let patch = json!({"spec": {"allocateLoadBalancerNodePorts": allocates}});
+        assert_eq!(
+            merge(&server, &target, patch).await["spec"]["ports"][0]["nodePort"],
+            30_001
+        );
+    }
     let health_check = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 30_001});
     for spec in [with_port(30_001), health_check] {
         let status = create_error(&server, "services", "default", service("b", spec)).await;

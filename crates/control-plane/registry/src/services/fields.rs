@@ -269,7 +269,8 @@ fn fill_ips(
     allocator: &mut Allocator<'_>,
 ) -> Result<(), Status> {
     let requested = addresses(new);
-    if cluster_ip(new).is_empty() && !requested.is_empty() {
+    let first_listed = new["spec"]["clusterIPs"][0].as_str();
+    if first_listed.is_some_and(|first| first != cluster_ip(new)) {
         return Ok(()); // Validation reports this.
     }
     if requested.first().is_some_and(|ip| ip == "None") {
@@ -293,7 +294,8 @@ fn fill_ips(
     let families = new["spec"]["ipFamilies"].as_array().cloned();
     let families = families.unwrap_or_default();
     let is_known = |family: &Value| family == "IPv4" || family == "IPv6";
-    if families.len().max(requested.len()) > 2 || !families.iter().all(is_known) {
+    let is_repeated = matches!(families.as_slice(), [first, second] if first == second);
+    if families.len().max(requested.len()) > 2 || !families.iter().all(is_known) || is_repeated {
         return Ok(()); // Validation reports this.
     }
     let mut ips = Vec::new();

@@ -237,8 +237,9 @@ fn drop_fields_of_old_type(new: &mut Value, old: &Value) {
         dropped.push("externalTrafficPolicy");
     }
     dropped.retain(|field| unchanged(new, field));
-    let drop_ports =
-        needs_node_port(old) && !needs_node_port(new) && node_ports(new).eq(node_ports(old));
+    // A LoadBalancer that stops allocating node ports keeps those that it has.
+    let holds_ports = |service: &Value| needs_node_port(service) || is_load_balancer(service);
+    let drop_ports = holds_ports(old) && !holds_ports(new) && node_ports(new).eq(node_ports(old));
     let spec = ensure_object(object_mut(new), "spec");
     for field in dropped {
         spec.remove(field);
