@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::meta::object_mut;
+use kontiki_apimachinery::meta::{Meta, metadata_mut, object_mut};
 use kontiki_apimachinery::names;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
@@ -42,6 +42,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     create_on_update: true,
     hooks: Hooks {
         default,
+        prepare_update,
         validate,
         warnings,
         row,
@@ -49,6 +50,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     },
     ..BuiltIn::new::<EndpointSlice>()
 });
+
+/// The labels count for the generation, because they say which Service the slice belongs to.
+fn prepare_update(new: &mut Value, old: &Value) {
+    if !Meta::new(new).labels().eq(Meta::new(old).labels()) {
+        let generation = Meta::new(old).generation() + 1;
+        metadata_mut(new).insert("generation".to_owned(), generation.into());
+    }
+}
 
 fn default(object: &mut Value) {
     let ports = object.get_mut("ports").and_then(Value::as_array_mut);
