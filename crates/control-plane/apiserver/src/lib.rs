@@ -38,6 +38,7 @@ pub use nodes::tunnel::{
     PodPort, RemoteCommand, Tunnel, TunnelIo, channel,
 };
 pub use request::body::Body;
+pub use request::decode::missing_name;
 pub use request::labels::metric_labels;
 pub use request::{
     Context, DeleteOptions, FieldValidation, GetOptions, ListOptions, Page, PatchType, Propagation,

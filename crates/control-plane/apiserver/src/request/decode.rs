@@ -184,10 +184,15 @@ pub(crate) fn match_name(target: &Target, object: &mut Value) -> Result<(), Stat
 /// The result of a patch must have the name in the URL.
 pub(crate) fn require_name(target: &Target, object: &mut Value) -> Result<(), Status> {
     if Meta::new(object).name().is_empty() {
-        return Err(Status::bad_request(format!(
-            "the name of the object ({} based on URL) was undeterminable: name must be provided",
-            target.name
-        )));
+        return Err(missing_name(target));
     }
     match_name(target, object)
+}
+
+/// The error for an object that should have the name in the URL, and has none.
+pub fn missing_name(target: &Target) -> Status {
+    Status::bad_request(format!(
+        "the name of the object ({} based on URL) was undeterminable: name must be provided",
+        target.name
+    ))
 }

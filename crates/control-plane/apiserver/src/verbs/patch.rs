@@ -270,6 +270,10 @@ impl ApiServer {
             ))
         })?;
         match_namespace(target, &mut config)?;
+        // A configuration may leave the name out, but not clear it.
+        if Meta::new(&config).get("name").is_some() {
+            require_name(target, &mut config)?;
+        }
         match_name(target, &mut config)?;
         Ok(config)
     }

@@ -4,6 +4,7 @@
 mod access;
 mod rules;
 
+use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Review;
 use serde_json::{Value, json};
@@ -27,6 +28,15 @@ impl ApiServer {
         let mut warnings = Vec::new();
         let mut object = decode(&target.kind, body, options.field_validation, &mut warnings)?;
         match_namespace(target, &mut object)?;
+        for field in [
+            "uid",
+            "selfLink",
+            "creationTimestamp",
+            "deletionTimestamp",
+            "deletionGracePeriodSeconds",
+        ] {
+            metadata_mut(&mut object).remove(field);
+        }
         target.kind.complete(&mut object);
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
         self.writer(target, &manager, &now)

@@ -8,6 +8,7 @@ use http::header::UPGRADE;
 use http::request::Parts;
 use http::{HeaderMap, Method, StatusCode};
 use kontiki_apimachinery::field_error::{FieldError, invalid_status};
+use kontiki_apimachinery::meta::Meta;
 use kontiki_apiserver::watch::relay::GatewayContinuesWatch;
 use kontiki_apiserver::{
     Context, DeleteOptions, PatchType, ResponseObject, Target, WriteResponse, includes_node_leases,
@@ -136,10 +137,10 @@ fn check_method(method: &Method, resource: &Resource) -> Result<(), Status> {
             Method::OPTIONS,
         ],
         Some(Subresource::Binding | Subresource::Eviction | Subresource::Token) => &[Method::POST],
-        None if resource.is_never_stored() => &[],
-        None if resource.target.kind.review().is_some() && !resource.is_collection() => {
+        None if resource.is_never_stored() && !resource.is_collection() => {
             return Err(path::resource_not_found());
         }
+        None if resource.is_never_stored() => &[],
         None if resource.target.kind.review().is_some() => &[Method::POST],
         None if resource.target.kind.is_virtual() => &[Method::GET],
         None if resource.is_all_namespaces() => &[Method::GET],
@@ -276,6 +277,10 @@ impl<'a> ResourceRequest<'a> {
         let options = query::write_options(self.query, "UpdateOptions")?;
         let body = self.decode(request_body).await?;
         let (api, target) = (&self.state.api, self.target());
+        // The verb itself does not ask for a name, because gRPC clients send it beside the object.
+        if body.value.is_object() && Meta::new(&body.value).name().is_empty() {
+            return Err(kontiki_apiserver::missing_name(target));
+        }
         let written = api.update(&self.context, target, body, &options).await?;
         Ok(self.write_response(&written))
     }

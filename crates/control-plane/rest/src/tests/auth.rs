@@ -192,11 +192,11 @@ async fn reviews_are_create_only_and_honor_impersonation() {
                    \"authentication.k8s.io\" at the cluster scope";
     impersonating.assert_error(403, message);
     assert_eq!(send("impersonate-group", "x").await.code, 400);
-    for (method, name) in [("GET", ""), ("GET", "/x"), ("DELETE", "")] {
+    for (method, name, code) in [("GET", "", 405), ("GET", "/x", 404), ("DELETE", "", 405)] {
         let response = client
             .call(as_admin(method, &format!("{path}{name}")))
             .await;
-        assert_eq!(response.code, 405, "{method} {name}");
+        assert_eq!(response.code, code, "{method} {name}");
     }
     let request = as_jane("POST", PODS)
         .header("impersonate-user", "kubernetes-admin")
