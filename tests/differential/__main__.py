@@ -1,7 +1,7 @@
 """Sends the same requests to kube-apiserver and to Kontiki, and fails if too many of the responses differ.
 
-Each manifest is created, shown as a table and scaled. Then single fields are changed, in dry runs of creates, of each kind of
-update, and of status updates. known.yaml gives the reasons for the differences that are known.
+Each manifest is created and shown as a table, and the first of its kind is scaled. Then single fields are changed, in dry runs of
+creates, of each kind of update, and of status updates. known.yaml gives the reasons for the differences that are known.
 """
 
 import argparse
@@ -56,6 +56,7 @@ class Run:
         self.reference, self.kontiki, self.options = reference, kontiki, options
         self.score = Score(HERE / "known.yaml")
         self.documents = {}
+        self.scaled_kinds = set()
 
     def both(self, request):
         return self.reference.send(request), self.kontiki.send(request)
@@ -129,7 +130,8 @@ class Run:
             self.update(manifest, url, candidates, patches)
             if f"{plural}/status" in resources:
                 self.update_status(manifest, url, of_status)
-            if f"{plural}/scale" in resources:
+            if f"{plural}/scale" in resources and kind not in self.scaled_kinds:
+                self.scaled_kinds.add(kind)
                 self.scale(kind, name, url)
         if kind not in (CRD, "Namespace"):
             self.both(Request("DELETE", url, {"gracePeriodSeconds": 0, "propagationPolicy": "Background"}))

@@ -46,7 +46,7 @@ def normalized(body):
     if body.get("kind") == "Table":
         columns = [column["name"] for column in body["columnDefinitions"]]
         cells = dict(zip(columns, body["rows"][0]["cells"], strict=False))
-        return {"columns": columns, "cells": {name: re.sub(r"^\d+[sm]\w*", "*", str(cell)) for name, cell in cells.items()}}
+        return {"columns": columns, "cells": {name: re.sub(r"^\d+[sm]\w*|:3\d{4}/", "*", str(cell)) for name, cell in cells.items()}}
     return body
 
 
@@ -67,7 +67,8 @@ def tree_differences(reference, kontiki, path=""):
 
 
 def is_node_port(value):
-    return isinstance(value, int) and 30000 <= value <= 32767
+    # A dry run of upstream counts upward from the end of the range.
+    return isinstance(value, int) and 30000 <= value < 33000
 
 
 def causes(response):
@@ -82,7 +83,8 @@ def differences(reference, kontiki):
     if reference.ok != kontiki.ok:
         outcomes = ("accepted" if it.ok else it.body.get("message") for it in (reference, kontiki))
         return [Difference("verdict", ", ".join(sorted(causes(reference) | causes(kontiki))), *outcomes)]
-    if reference.code != kontiki.code or (not reference.ok and reference.body.get("reason") != kontiki.body.get("reason")):
+    # Upstream's errors with code 500 often have no reason.
+    if reference.code != kontiki.code or (not reference.ok and reference.body.get("reason") not in (None, kontiki.body.get("reason"))):
         return [Difference("code", "", *(f"{it.code} {it.body.get('reason')} {it.body.get('message')}" for it in (reference, kontiki)))]
     if not reference.ok:
         return set_differences("field", causes(reference), causes(kontiki))

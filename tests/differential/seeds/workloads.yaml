@@ -124,7 +124,7 @@ apiVersion: apps/v1
 kind: ReplicaSet
 metadata: {name: shelf}
 spec:
-  replicas: 0
+  replicas: 1
   selector: {matchLabels: {app: shelf}}
   template: {metadata: {labels: {app: shelf}}, spec: {containers: [{name: main, image: "example.org/main:1"}]}}
 status: {replicas: 1, fullyLabeledReplicas: 1}
@@ -133,7 +133,7 @@ apiVersion: v1
 kind: ReplicationController
 metadata: {name: shelf}
 spec:
-  replicas: 0
+  replicas: 1
   selector: {app: shelf}
   template: {metadata: {labels: {app: shelf}}, spec: {containers: [{name: main, image: "example.org/main:1"}]}}
 ---
