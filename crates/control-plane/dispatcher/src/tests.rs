@@ -178,7 +178,10 @@ async fn reported_fields_are_managed_by_kubelet() {
     let web = cluster.pod("web").value();
     assert_eq!(web["metadata"]["managedFields"][0], creator[0]);
     let ready = &owned(&web, "status")["f:status"]["f:conditions"]["k:{\"type\":\"Ready\"}"];
-    assert_eq!(ready, &json!({".": {}, "f:status": {}, "f:type": {}}));
+    assert_eq!(
+        ready,
+        &json!({".": {}, "f:lastProbeTime": {}, "f:lastTransitionTime": {}, "f:status": {}, "f:type": {}})
+    );
     assert_eq!(owned(&web, "status")["f:status"]["f:phase"], json!({}));
     let untracked = cluster.pod("untracked").value();
     assert_eq!(untracked["status"]["phase"], "Running");

@@ -428,7 +428,9 @@ mod tests {
         );
         assert_eq!(KIND.row(&object, 0), super::super::KIND.row(&stored(), 0));
         KIND.to_stored(&mut object);
-        assert_eq!(object, stored());
+        let mut expected = stored();
+        KIND.stored().complete(&mut expected);
+        assert_eq!(object, expected);
     }
 
     #[test]
@@ -444,7 +446,10 @@ mod tests {
             let target = &object["spec"]["metrics"][0]["resource"]["target"];
             assert_eq!(target["averageUtilization"], percent);
             assert_eq!(object["metadata"], json!({}));
-            assert!(object.get("status").is_none());
+            assert_eq!(
+                object["status"],
+                json!({"currentMetrics": null, "desiredReplicas": 0})
+            );
         }
     }
 }

@@ -210,7 +210,9 @@ mod tests {
         assert_eq!(object["involvedObject"]["name"], "p");
         assert_eq!(object["reportingComponent"], "example.com/x");
         KIND.from_stored(&mut object);
-        assert_eq!(object, event());
+        let mut expected = event();
+        KIND.complete(&mut expected);
+        assert_eq!(object, expected);
     }
 
     #[test]
