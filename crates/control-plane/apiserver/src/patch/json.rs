@@ -48,17 +48,38 @@ fn shown(path: &str) -> String {
 pub(crate) fn apply(document: &mut Value, patch: &Value) -> Result<(), Status> {
     let mut patcher = Patcher::new(document);
     for (idx, op) in decode(patch)?.iter().enumerate() {
-        patcher.apply(op).map_err(|error| match error {
-            Error::Limit(status) => status,
-            cause => {
-                let message = format!(
-                    "the server rejected our request due to an error in our request: operation {idx} of the JSON patch: {cause}"
-                );
-                Status::new(Reason::Invalid, message)
-            }
-        })?;
+        patcher.apply(op).map_err(|error| rejection(idx, error))?;
     }
     Ok(())
+}
+
+/// A patched copy of `document`, or `None` if a `test` operation does not hold.
+pub(crate) fn apply_if_tests_hold(
+    document: &Value,
+    patch: &Value,
+) -> Result<Option<Value>, Status> {
+    let mut patched = document.clone();
+    let mut patcher = Patcher::new(&mut patched);
+    for (idx, op) in decode(patch)?.iter().enumerate() {
+        match patcher.apply(op) {
+            Ok(()) => {}
+            Err(Error::TestFailed(_)) => return Ok(None),
+            Err(error) => return Err(rejection(idx, error)),
+        }
+    }
+    Ok(Some(patched))
+}
+
+fn rejection(idx: usize, error: Error) -> Status {
+    match error {
+        Error::Limit(status) => status,
+        cause => {
+            let message = format!(
+                "the server rejected our request due to an error in our request: operation {idx} of the JSON patch: {cause}"
+            );
+            Status::new(Reason::Invalid, message)
+        }
+    }
 }
 
 /// The errors of strict decoding for fields that operations do not have.

@@ -78,9 +78,8 @@ fn merge(
 
 /// A failed `test` is not an error: it is how a policy makes its patch conditional.
 fn apply_json_patch(object: &Value, patch: &Value) -> Result<Value, Error> {
-    let mut patched = object.clone();
-    match json::apply(&mut patched, patch) {
-        Ok(()) => Ok(patched),
+    match json::apply_if_tests_hold(object, patch) {
+        Ok(patched) => Ok(patched.unwrap_or_else(|| object.clone())),
         Err(error) => Err(Error::JsonPatch(error.message)),
     }
 }

@@ -147,6 +147,24 @@ async fn failure_denies_unless_it_is_ignored() {
 }
 
 #[tokio::test]
+async fn json_patch_whose_test_fails_changes_nothing() {
+    let server = server().await;
+    let conditional = |label: &str, app: &str| {
+        patch(&format!(
+            "[JSONPatch{{op: 'add', path: '/metadata/labels/{label}', value: 'x'}},
+              JSONPatch{{op: 'test', path: '/metadata/labels/app', value: '{app}'}}]"
+        ))
+    };
+    let policy = json!({"mutations": [conditional("skipped", "b"), conditional("added", "a")]});
+    bind(&server, "p", policy, json!({})).await;
+    let stored = write(&server).await.expect("is admitted");
+    assert_eq!(
+        stored["metadata"]["labels"],
+        json!({"app": "a", "added": "x"})
+    );
+}
+
+#[tokio::test]
 async fn only_policies_that_ask_for_it_run_again() {
     let append = |letter: &str| {
         patch(&format!(
