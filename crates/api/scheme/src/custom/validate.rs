@@ -123,20 +123,22 @@ impl Validator {
                 (range.contains(&float), "with format int32")
             }
             ("integer", format) => (
-                number.is_i64() || float.abs() < i64::MAX as f64,
+                fits_i64(number),
                 format
                     .filter(|format| *format == "int64")
                     .map_or("(default format)", |_| "with format int64"),
             ),
+            ("", _) if schema.is_int_or_string => (fits_i64(number), "(default format)"),
             ("number", Some("float")) => ((float as f32).is_finite(), "with format float"),
             _ => return,
         };
         if !fits {
             self.report(|| {
-                let detail = format!(
-                    "Checked value must be of type {} {format} in {path}",
-                    schema.kind
-                );
+                let kind = match &*schema.kind {
+                    "" => "integer",
+                    kind => kind,
+                };
+                let detail = format!("Checked value must be of type {kind} {format} in {path}");
                 FieldError::invalid("<nil>", "", detail)
             });
         }
@@ -410,6 +412,10 @@ fn is_integer(number: &serde_json::Number) -> bool {
     !number.is_f64() || number.as_f64().is_some_and(|number| number.fract() == 0.0)
 }
 
+fn fits_i64(number: &Number) -> bool {
+    number.is_i64() || (number.as_f64()).is_some_and(|float| float.abs() < i64::MAX as f64)
+}
+
 /// Allows for rounding errors, by which 0.3 would be no multiple of 0.1.
 fn is_multiple(number: &Value, divisor: f64) -> bool {
     const RELATIVE_ERROR: f64 = 1e-9;
@@ -471,6 +477,11 @@ mod tests {
                 json!(1_i64 << 31),
             ),
             (json!({"type": "integer"}), json!(i64::MAX), json!(1e19)),
+            (
+                json!({"x-kubernetes-int-or-string": true}),
+                json!(i64::MAX),
+                json!(1e19),
+            ),
         ] {
             let schema = Structural::from_json(&schema);
             assert_eq!(validate(&schema, &good, None), [], "{good}");
