@@ -78,7 +78,7 @@ async fn validations_deny_with_configured_message() {
         ),
         (
             rule(
-                json!({"expression": "false", "message": "no", "messageExpression": "object.data.b"}),
+                json!({"expression": "false", "message": "no", "messageExpression": "string(object.data.b)"}),
             ),
             denied(Reason::Invalid, "no"),
         ),
