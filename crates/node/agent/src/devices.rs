@@ -111,6 +111,10 @@ pub async fn prepare(
         prepared.extend(split_by_driver(pod, entry, &claim)?);
     }
     let _guard = devices.lock().await;
+    // A claim that is recorded for a missing driver could not be unprepared either, and its pod would never go.
+    for part in &prepared {
+        devices.require(&part.driver)?;
+    }
     // Recorded before the drivers are called, so that a preparation that was interrupted is reverted too.
     write(node, pod.uid(), &prepared)?;
     for part in &mut prepared {

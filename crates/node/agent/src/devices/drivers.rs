@@ -125,6 +125,11 @@ impl DraDrivers {
             .retain(|(socket, _)| socket != registered);
     }
 
+    /// Fails if no driver of this name is registered.
+    pub(super) fn require(&self, name: &str) -> Result<(), Error> {
+        self.get(name).map(drop)
+    }
+
     fn get(&self, name: &str) -> Result<Driver, Error> {
         let drivers = self.drivers.lock();
         let found = drivers.iter().rev().find(|(_, driver)| driver.name == name);

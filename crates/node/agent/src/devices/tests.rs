@@ -117,6 +117,8 @@ async fn shared_claim_is_prepared_per_pod_and_unprepared_with_the_last() {
     let prepare = async |pod: &Pod| prepare(&agent.node, &agent.cache, &agent.devices, pod).await;
     let error = prepare(&first).await.unwrap_err().to_string();
     assert_eq!(error, "DRA driver gpu.acme.com is not registered");
+    // Nothing was prepared, so the pod can end without the driver.
+    unprepare(&agent.node, &agent.devices, "u1").await.unwrap();
 
     let socket = dir.join("gpu.sock");
     let listener = UnixListener::bind(&socket).unwrap();
