@@ -15,7 +15,7 @@ use kontiki_apimachinery::field_error::FieldError;
 use serde_json::Value;
 
 /// The latest minor version in which a check changed. Later versions behave the same.
-const NEWEST_MINOR: u32 = 35;
+const NEWEST_MINOR: u32 = 37;
 const PREFIX: &str = "pod-security.kubernetes.io/";
 
 /// A Pod Security level, ordered from least to most restrictive.

@@ -31,6 +31,7 @@ pub(super) const CHECKS: &[Check] = &[
             (27, sysctls_27),
             (29, sysctls_29),
             (32, sysctls_32),
+            (37, sysctls_37),
         ],
     ),
     check("windowsHostProcess", &[(0, host_process)]),
@@ -388,7 +389,7 @@ pub(super) fn seccomp(pod: &PodView<'_>) -> CheckResult {
 }
 
 /// The safe sysctls, in the order in which Kubernetes versions added them.
-const SYSCTLS: [&str; 12] = [
+const SYSCTLS: [&str; 14] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",
     "net.ipv4.tcp_syncookies",
@@ -401,6 +402,8 @@ const SYSCTLS: [&str; 12] = [
     "net.ipv4.tcp_keepalive_probes",
     "net.ipv4.tcp_rmem",
     "net.ipv4.tcp_wmem",
+    "net.ipv4.tcp_slow_start_after_idle",
+    "net.ipv4.tcp_notsent_lowat",
 ];
 
 fn sysctls_0(pod: &PodView<'_>) -> CheckResult {
@@ -416,6 +419,10 @@ fn sysctls_29(pod: &PodView<'_>) -> CheckResult {
 }
 
 fn sysctls_32(pod: &PodView<'_>) -> CheckResult {
+    sysctls(pod, &SYSCTLS[..12])
+}
+
+fn sysctls_37(pod: &PodView<'_>) -> CheckResult {
     sysctls(pod, &SYSCTLS)
 }
 

@@ -147,6 +147,8 @@ fn restricted_adds_checks_and_overrides_baseline_ones() {
 fn checks_depend_on_the_version() {
     let keepalive = json!({"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_keepalive_time", "value": "1"}]},
         "containers": []});
+    let lowat = json!({"securityContext": {"sysctls": [{"name": "net.ipv4.tcp_notsent_lowat", "value": "1"}]},
+        "containers": []});
     let engine = json!({"securityContext": {"seLinuxOptions": {"type": "container_engine_t"}}, "containers": []});
     let unmasked = json!({"hostUsers": false,
         "containers": [{"name": "a", "securityContext": {"procMount": "Unmasked"}}]});
@@ -154,6 +156,8 @@ fn checks_depend_on_the_version() {
     for (standard, spec, is_allowed) in [
         ("baseline:v1.28", &keepalive, false),
         ("baseline:v1.29", &keepalive, true),
+        ("baseline:v1.36", &lowat, false),
+        ("baseline:latest", &lowat, true),
         ("baseline:v1.30", &engine, false),
         ("baseline:v1.31", &engine, true),
         ("baseline:v1.34", &unmasked, false),
