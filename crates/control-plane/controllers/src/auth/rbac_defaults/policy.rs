@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn policy_files_parse_and_validate() {
-        assert_eq!(parse(ROLES).map(|roles| roles.len()), Ok(38));
-        assert_eq!(parse(CONTROLLERS).map(|roles| roles.len()), Ok(37));
+        assert_eq!(parse(ROLES).map(|roles| roles.len()), Ok(39));
+        assert_eq!(parse(CONTROLLERS).map(|roles| roles.len()), Ok(38));
         let names: BTreeSet<_> = defaults()
             .iter()
             .map(|it| (&it.namespace, &it.name))
