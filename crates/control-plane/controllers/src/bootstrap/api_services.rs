@@ -130,7 +130,8 @@ mod tests {
             []
         );
         let num_versions = group_versions(&Kinds::built_in()).len();
-        assert_eq!(snapshot.count(RESOURCE), num_versions - 1);
+        // The two versions of metrics.k8s.io have none.
+        assert_eq!(snapshot.count(RESOURCE), num_versions - 2);
         let metrics = snapshot.find(RESOURCE, "", "v1beta1.metrics.k8s.io");
         assert!(metrics.is_none(), "it would conflict with the add-on's");
         let apps = snapshot.find(RESOURCE, "", "v1.apps").unwrap().value();
