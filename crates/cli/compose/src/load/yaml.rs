@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use serde_saphyr::granit_parser::{self, Event, Parser, ScalarStyle, Tag};
 
 use super::reader::Reader;
-use super::scalar;
+use super::{scalar, tree};
 
 /// Maximum nesting of lists and mappings, also through aliases.
 const MAX_DEPTH: usize = 128;
@@ -47,7 +47,7 @@ impl Resets {
                 .iter()
                 .try_fold(&mut *value, |value, key| value.get_mut(key));
             if let Some(parent) = parent.filter(|_| start == place) {
-                super::tree::take(parent, key);
+                tree::take(parent, key);
             }
         }
     }
@@ -233,10 +233,22 @@ impl<'a> Expansion<'a> {
             self.path.pop();
             fields.extend(value.map(|value| (key.to_owned(), value)));
         }
-        for (key, value) in bases.into_iter().flat_map(super::tree::into_fields) {
+        for (key, value) in bases.into_iter().flat_map(tree::into_fields) {
+            if seen.contains(key.as_str()) && !fields.contains_key(&key) {
+                self.reader.warn(format!(
+                    "{}: as in Compose, !reset does not remove what << merges in; use !override",
+                    tree::join(&self.place(), &key)
+                ));
+            }
             fields.entry(key).or_insert(value);
         }
         Ok(fields)
+    }
+
+    /// The path of the current node, for messages.
+    fn place(&self) -> String {
+        let keys = self.path.iter();
+        keys.fold(String::new(), |path, key| tree::join(&path, key))
     }
 
     fn scalar(&self, text: &str, style: ScalarStyle, tag: Option<&str>) -> Result<Value> {
@@ -272,10 +284,7 @@ impl<'a> Expansion<'a> {
         match self.path[..] {
             _ if self.path.iter().any(|key| key.starts_with("x-")) => {}
             [.., parent, key] if FREE_MAPPINGS.contains(&parent) && !key.is_empty() => {
-                let path = self
-                    .path
-                    .iter()
-                    .fold(String::new(), |path, key| super::tree::join(&path, key));
+                let path = self.place();
                 self.reader.warn(format!(
                     "{path}: as in Compose, a date becomes \"{time}\"; put it in quotes to keep it"
                 ));
