@@ -264,6 +264,8 @@ async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Opti
         .iter()
         .rfind(|it| it["type"] == "Warning")
     {
+        // Its NodePorts would stay open.
+        remove::delete(cluster, object).await?;
         bail!(
             "{name} runs, but its ports ({ports}) are not published: {}",
             text(&event["message"])

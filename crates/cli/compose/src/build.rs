@@ -64,7 +64,6 @@ pub(crate) fn take(
         ("shm_size", "shm-size"),
         ("tags", "tag"),
         ("cache_from", "cache-from"),
-        ("ssh", "ssh"),
     ] {
         args.extend(
             build
@@ -87,6 +86,14 @@ pub(crate) fn take(
     }
     for (key, flag) in [("no_cache", "--no-cache"), ("pull", "--pull")] {
         args.extend(build.flag(key)?.then(|| flag.to_owned()));
+    }
+    let ssh = build.take("ssh").unwrap_or_default();
+    for (id, key) in ssh.as_object().into_iter().flatten() {
+        // Without a key, it is the SSH agent.
+        args.push(match text(key) {
+            "" => format!("--ssh={id}"),
+            key => format!("--ssh={id}={key}"),
+        });
     }
     for host in build.strings("extra_hosts")? {
         args.push(format!("--add-host={}", host.replacen('=', ":", 1)));
@@ -194,10 +201,10 @@ mod tests {
             build.args.join(" ")
         };
         let whole = json!({"context": "/srv", "dockerfile": "Dev", "target": "run", "args": {"A": "1", "B": null},
-            "secrets": [{"source": "npm"}], "sbom": true});
+            "secrets": [{"source": "npm"}], "ssh": {"default": null}, "sbom": true});
         assert_eq!(
             command_line(whole),
-            "build --tag=web --file=/srv/Dev --target=run --build-arg=A=1 --secret=id=npm,src=/srv/npmrc -- /srv"
+            "build --tag=web --file=/srv/Dev --target=run --build-arg=A=1 --ssh=default --secret=id=npm,src=/srv/npmrc -- /srv"
         );
         assert_eq!(
             command_line(json!({"context": "https://example.com/web.git", "dockerfile": "Dev"})),

@@ -58,12 +58,13 @@ pub async fn run(
         };
     }
     let mut tail = options.tail.map(|lines| format!("&tailLines={lines}"));
-    let mut seen = BTreeSet::new();
+    let (mut seen, mut width) = (BTreeSet::new(), 0);
     let mut streams = FuturesUnordered::new();
     loop {
         let mut replicas = cluster.replicas(services).await?;
         replicas.retain(|it| options.index.is_none_or(|index| it.index == index));
-        let width = replicas.iter().map(|it| it.name().len()).max().unwrap_or(0);
+        let lengths = replicas.iter().map(|it| it.name().len());
+        width = lengths.fold(width, usize::max);
         let tail = tail.take().unwrap_or_default();
         let before = std::mem::take(&mut seen);
         for replica in &replicas {

@@ -197,7 +197,8 @@ impl Mounts<'_> {
         }
         options.skip(&["labels"]);
         options.finish();
-        keys.skip(&["consistency"]);
+        // A volume has `bind` for the options `z` and `Z`, and nodes relabel volumes anyway.
+        keys.skip(&["consistency", "bind"]);
         keys.finish();
         Ok(host_path)
     }
