@@ -5,6 +5,7 @@
 //! the kubelet, and [`documents`] like kubectl. No tag includes a file, and no error quotes a value, which may be a secret.
 
 mod error;
+mod repair;
 mod scalar;
 mod stream;
 #[cfg(test)]
@@ -25,6 +26,8 @@ pub struct Limits {
     copied_nodes: usize,
     /// The text of the scalars that aliases copy.
     copied_bytes: usize,
+    /// The text that is parsed again after repairs.
+    reparsed_bytes: usize,
 }
 
 impl Limits {
@@ -33,6 +36,7 @@ impl Limits {
         mappings: OBJECT_BYTES / 6,
         copied_nodes: OBJECT_BYTES / 6,
         copied_bytes: REQUEST_BYTES,
+        reparsed_bytes: 2 * REQUEST_BYTES,
     };
 
     /// For a file, which may hold thousands of objects.
@@ -40,6 +44,7 @@ impl Limits {
         mappings: 4_000_000,
         copied_nodes: 2_000_000,
         copied_bytes: 64 << 20,
+        reparsed_bytes: 256 << 20,
     };
 }
 

@@ -73,6 +73,13 @@ fn merged_keys_replace_earlier_ones_and_yield_to_later_ones() {
 }
 
 #[test]
+fn syntax_that_only_yaml_1_1_parsers_accept_is_read() {
+    let text = r#"[é, -, "\\'\'\"\'", -]#comment"#;
+    assert_eq!(value(text), json!(["é", "-", "\\''\"'", "-"]));
+    assert_eq!(body("a: [-]\nb: \"\\q\"").unwrap_err().line, 2);
+}
+
+#[test]
 fn errors_name_the_line_and_no_value() {
     for (text, expected) in [
         ("b: .inf", Problem::NotFinite),

@@ -10,6 +10,7 @@ use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError};
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::{Map, Value};
 
+use crate::repair::repaired;
 use crate::scalar::Scalar;
 use crate::{Document, Duplicate, Error, Limits, Problem};
 
@@ -22,6 +23,22 @@ const NO_ANCHOR: usize = 0;
 
 /// Reads the first document of `text`, and takes what it needs from `limits`.
 pub(crate) fn read(
+    text: &str,
+    n_lines_before: usize,
+    limits: &mut Limits,
+) -> Result<Document, Error> {
+    let before = *limits;
+    read_strictly(text, n_lines_before, limits).or_else(|error| {
+        if !matches!(error.problem, Problem::Syntax(_)) {
+            return Err(error);
+        }
+        *limits = before;
+        let text = repaired(text, &mut limits.reparsed_bytes).ok_or(error)?;
+        read_strictly(&text, n_lines_before, limits)
+    })
+}
+
+fn read_strictly(
     text: &str,
     n_lines_before: usize,
     limits: &mut Limits,
