@@ -242,7 +242,11 @@ mod tests {
     fn throttling_is_counted_apart_from_failures() {
         let response = |code| {
             let body = Bytes::from_static(br#"{"message":"no"}"#);
-            Ok(Response { code, body })
+            Ok(Response {
+                code,
+                body,
+                warnings: Vec::new(),
+            })
         };
         let (mut outcome, now) = (Outcome::default(), Instant::now());
         let responses = [

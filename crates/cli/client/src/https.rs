@@ -49,6 +49,8 @@ pub struct Http2Connection {
 pub struct Response {
     pub code: u16,
     pub body: Bytes,
+    /// The texts of the `Warning` headers.
+    pub warnings: Vec<String>,
 }
 
 impl Client {
@@ -224,12 +226,26 @@ where
     B: Body<Error: Into<Box<dyn std::error::Error + Send + Sync>>>,
 {
     let code = response.status().as_u16();
+    let warnings = warnings(response.headers());
     let body = http_body_util::Limited::new(response.into_body(), MAX_RESPONSE_BYTES)
         .collect()
         .await
         .map_err(|error| anyhow::anyhow!("{error}"))?
         .to_bytes();
-    Ok(Response { code, body })
+    Ok(Response {
+        code,
+        body,
+        warnings,
+    })
+}
+
+/// The texts of headers like `Warning: 299 - "text"`, which is how the API server warns.
+pub fn warnings(headers: &http::HeaderMap) -> Vec<String> {
+    let values = headers.get_all(http::header::WARNING).iter();
+    let quoted = values.filter_map(|it| it.as_bytes().strip_prefix(b"299 - "));
+    quoted
+        .filter_map(|it| serde_json::from_slice(it).ok())
+        .collect()
 }
 
 pub(crate) fn request<B>(

@@ -154,7 +154,13 @@ where
         .collect()
         .await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    let error = Response { code, body }.check().err();
+    let error = Response {
+        code,
+        body,
+        warnings: Vec::new(),
+    }
+    .check()
+    .err();
     error.unwrap_or_else(|| anyhow::anyhow!("unexpected response with status {code}"))
 }
 

@@ -158,6 +158,7 @@ impl Transport for InProcess {
             self.caller.add_to(&mut request);
             let Ok(response) = self.rest.clone().oneshot(request).await;
             let code = response.status().as_u16();
+            let warnings = https::warnings(response.headers());
             let limit = MAX_READ_BYTES.saturating_sub(self.n_bytes_read.load(Ordering::Relaxed));
             let body = to_bytes(response.into_body(), limit).await.map_err(|error| {
                 let message = format!(
@@ -168,7 +169,11 @@ impl Transport for InProcess {
                 with_reason(Reason::ServiceUnavailable, message)
             })?;
             self.n_bytes_read.fetch_add(body.len(), Ordering::Relaxed);
-            Ok(https::Response { code, body })
+            Ok(https::Response {
+                code,
+                body,
+                warnings,
+            })
         })
     }
 }

@@ -113,7 +113,7 @@ impl<'a> Request<'a> {
         to: &Endpoint,
         is_dry_run: bool,
     ) -> Result<Answer> {
-        let warnings = self.warnings.clone();
+        let mut warnings = self.warnings.clone();
         let dry_run = if is_dry_run { "&dryRun=All" } else { "" };
         let query = format!(
             "?fieldManager={}&fieldValidation=Strict{dry_run}",
@@ -136,6 +136,7 @@ impl<'a> Request<'a> {
                     .await?
             }
         };
+        warnings.extend(response.warnings.iter().map(|it| self.mask(it.clone())));
         let result = response.json().map_err(|error| {
             let mut rejection = Rejection::new(response.code, &error.to_string(), self.manifest);
             rejection.message = self.mask(rejection.message);

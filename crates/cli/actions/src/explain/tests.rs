@@ -41,7 +41,13 @@ impl Transport for Server {
             Some(object) => (200, object.to_string()),
         };
         let body = body.into();
-        Box::pin(async move { Ok(Response { code, body }) })
+        Box::pin(async move {
+            Ok(Response {
+                code,
+                body,
+                warnings: Vec::new(),
+            })
+        })
     }
 }
 
