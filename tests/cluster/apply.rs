@@ -82,13 +82,10 @@ async fn plan_foresees_what_apply_accepts_and_rejects() {
     let expected = [&["create"; 7][..], &["refused", "create"]].concat();
     assert_eq!((code, actions(&first)), (Some(1), expected), "{first:#}");
     assert_eq!(first["quota"], json!([]));
-    let error = cluster.run_err(&[
-        "apply",
-        "-f",
-        file,
-        "--check",
-        first["index"].as_str().unwrap(),
-    ]);
+    let index = first["index"].as_str().unwrap();
+    let applied = cluster.kontiki(&["apply", "-f", file, "--check", index]);
+    let error = String::from_utf8_lossy(&applied.stderr);
+    assert!(!applied.status.success());
     assert!(error.contains("failed to apply 1 of 9 objects"), "{error}");
     let pod = kubectl.json(&["get", "pod", "web"]).await.unwrap();
     assert_eq!(pod["spec"]["volumes"][0]["configMap"]["defaultMode"], 0o640);

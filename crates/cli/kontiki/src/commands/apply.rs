@@ -32,6 +32,7 @@ pub async fn run(args: Args) -> Result<()> {
     let objects = ObjectClient::connect(&args.kubeconfig).await?;
     let namespace = args.namespace.unwrap_or_else(|| objects.namespace.clone());
     let (mut n_objects, mut n_rejected) = (0, 0);
+    let mut only_error: Option<anyhow::Error> = None;
     let report = |Applied {
                       name,
                       outcome,
@@ -44,6 +45,7 @@ pub async fn run(args: Args) -> Result<()> {
         n_objects += 1;
         match outcome {
             Ok(outcome) => println!("{name} {outcome}"),
+            Err(error) if manifests.len() == 1 => only_error = Some(error.context(name)),
             Err(error) => {
                 n_rejected += 1;
                 output::print_error(&error.context(name));
@@ -58,11 +60,10 @@ pub async fn run(args: Args) -> Result<()> {
         report,
     )
     .await?;
-    match (n_rejected, n_objects) {
-        (0, _) => Ok(()),
-        (_, 1) => bail!("the object was not applied"),
-        _ => bail!("failed to apply {n_rejected} of {n_objects} objects"),
+    if n_rejected > 0 {
+        bail!("failed to apply {n_rejected} of {n_objects} objects");
     }
+    only_error.map_or(Ok(()), Err)
 }
 
 /// Reads the manifests of `plan` or `apply`, and warns of what has no effect.
