@@ -45,7 +45,9 @@ impl Generator {
     }
 
     pub fn manifest(&self, version: &str, kind: &str, name: &str) -> Value {
-        let finalizers = self.list([json!("example.com/a"), json!("example.com/b")]);
+        let mut finalizers = self.list([json!("example.com/a"), json!("example.com/b")]);
+        // Their order means nothing, and kubectl only sometimes applies it.
+        finalizers.sort_by_key(Value::to_string);
         let metadata =
             json!({"labels": self.words(), "annotations": self.words(), "finalizers": finalizers});
         let metadata = join(self.some_of(metadata), json!({"name": name}));
