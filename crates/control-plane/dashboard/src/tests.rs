@@ -237,7 +237,13 @@ async fn dashboard_never_shows_secret_values() {
         let endpoint = format!("{endpoint}?kind=secret&name=a");
         answers.push(page.ok(ADMIN_TOKEN, &endpoint, Value::Null).await);
     }
-    assert!(answers.iter().all(|it| it.to_string().contains("data.key")));
+    // A new object is shown as its file has it.
+    assert!(answers[0].to_string().contains("stringData.key"));
+    assert!(
+        answers[1..]
+            .iter()
+            .all(|it| it.to_string().contains("data.key"))
+    );
     for text in [
         with_data("Secret", "data", "canary-3").to_string(),
         "kind: Secret\ndata: {key: canary-4".to_owned(),

@@ -101,7 +101,7 @@ mod tests {
         let included = parse_manifests(&format!("{HEAD}data:\n  a: !include {file}\n"));
         assert!(!format!("{included:?}").contains("[package]"));
         let compose = format!("services:\n  web:\n    env_file: {file}\n");
-        let error = parse_manifests(&compose).unwrap_err().to_string();
+        let error = format!("{:#}", parse_manifests(&compose).unwrap_err());
         assert!(error.contains("kontiki compose up"), "{error}");
     }
 
