@@ -159,7 +159,7 @@ async fn upgrade(
         .iter()
         .all(|it| matches!(it, Verdict::Upgrade(_) | Verdict::Current));
     retry(PATIENCE, async || lock.renew().await).await?;
-    finish(cluster, &found, is_complete).await;
+    finish(cluster, &found, &verdicts, is_complete).await;
     let version = &sources[0].binary.build.version;
     let n_left = verdicts
         .iter()
@@ -241,11 +241,14 @@ fn print_plan(found: &[Found], verdicts: &[Verdict]) {
     println!();
 }
 
-/// Lets the processes remove the binaries that they no longer need, and perhaps replace their installed one.
-async fn finish(cluster: &Cluster, found: &[Found], install: bool) {
-    let reachable = found
-        .iter()
-        .filter(|it| it.status.as_ref().is_ok_and(|status| !status.disabled));
+/// Lets the processes remove the binaries that they no longer need, and perhaps replace their installed one. It also lets a
+/// replica agree to a new data format, so one that was left out is not told: its own upgrade may have failed.
+async fn finish(cluster: &Cluster, found: &[Found], verdicts: &[Verdict], install: bool) {
+    let reachable: Vec<&Found> = (found.iter().zip(verdicts))
+        .filter(|(_, verdict)| !matches!(verdict, Verdict::LeftOut(_)))
+        .map(|(found, _)| found)
+        .filter(|it| it.status.as_ref().is_ok_and(|status| !status.disabled))
+        .collect();
     let finish = async |target: &Target| {
         let action = Action::Finish(FinishUpgrade { install });
         match cluster
