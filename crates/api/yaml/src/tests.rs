@@ -73,6 +73,18 @@ fn merged_keys_replace_earlier_ones_and_yield_to_later_ones() {
 }
 
 #[test]
+fn merged_keys_win_whichever_mapping_is_larger() {
+    for text in [
+        "{a: 1, b: 1, <<: {b: 2, c: 2, d: 2}}",
+        "{a: 1, b: 1, c: 2, d: 2, <<: {b: 2}}",
+    ] {
+        let document = body(text).unwrap();
+        assert_eq!(document.value, json!({"a": 1, "b": 2, "c": 2, "d": 2}));
+        assert_eq!(document.duplicates.len(), 1, "{text}");
+    }
+}
+
+#[test]
 fn syntax_that_only_yaml_1_1_parsers_accept_is_read() {
     let text = r#"[é, -, "\\'\'\"\'", -]#comment"#;
     assert_eq!(value(text), json!(["é", "-", "\\''\"'", "-"]));

@@ -269,12 +269,21 @@ impl Mapping {
             source => vec![source],
         };
         for source in sources.into_iter().rev() {
-            let Value::Object(fields) = source else {
+            let Value::Object(mut fields) = source else {
                 return Err(Problem::Merge);
             };
+            // Only the smaller mapping is moved, or nested merges would move each key once per level.
+            let is_swapped = fields.len() > self.fields.len();
+            if is_swapped {
+                std::mem::swap(&mut fields, &mut self.fields);
+            }
             for (name, value) in fields {
                 self.note_duplicate(&name, true, line, duplicates);
-                self.fields.insert(name, value);
+                if is_swapped {
+                    self.fields.entry(name).or_insert(value);
+                } else {
+                    self.fields.insert(name, value);
+                }
             }
         }
         Ok(())
