@@ -257,7 +257,8 @@ impl ProjectArgs {
 
     /// Opens a running project. Its file is only needed for its name.
     async fn find(&self, options: &Options) -> Result<Cluster> {
-        if let Some(name) = &self.project_name {
+        // An empty name counts as none. It would match every project of an earlier version, as those record no name.
+        if let Some(name) = self.project_name.as_deref().filter(|it| !it.is_empty()) {
             return self.open(name, name).await;
         }
         let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok();
