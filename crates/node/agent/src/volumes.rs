@@ -7,6 +7,7 @@ pub(crate) mod claims;
 pub(crate) mod dirs;
 pub(crate) mod empty_dir;
 mod error;
+pub(crate) mod fill;
 pub(crate) mod host_path;
 pub(crate) mod image_volume;
 mod keys;

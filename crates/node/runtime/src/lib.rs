@@ -53,7 +53,8 @@ pub trait Runtime: Send + Sync + 'static {
     fn list(&self, labels: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>>;
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>>;
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>>;
-    /// Copies a directory of an image, with its owner and mode, into a directory of the machine if that is empty.
+    /// Copies a directory of an image, with its owner and mode, into an empty directory of the machine. No pod may be able to
+    /// change that directory.
     fn fill<'a>(&'a self, fill: &'a Fill) -> BoxFuture<'a, Result<()>>;
     /// Starts a created container; a running one stays as it is.
     fn start<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<()>>;

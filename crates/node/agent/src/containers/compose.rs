@@ -1,6 +1,8 @@
 //! Applies the options of pods that belong to a Compose project (see [`kontiki_runtime::compose`]).
 
+use std::io;
 use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, Pod, Volume};
@@ -10,14 +12,11 @@ use kontiki_runtime::compose::{
     ContainerOptions, HOST_GATEWAY, POD_ANNOTATION, PodOptions, ULIMITS,
 };
 use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, node_container};
-use tokio::sync::Mutex;
 
 use super::downward_api::PodAddresses;
 use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::VolumeManager;
-
-/// Held while a volume is filled, so that no container starts with half of the files.
-static FILLING: Mutex<()> = Mutex::const_new(());
+use crate::volumes::fill::{STAGES, run};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -150,22 +149,19 @@ pub fn fills(
 }
 
 /// Fills the directories that are empty. It goes on if the caller stops waiting, so that no container is left behind.
-pub async fn fill(runtime: Arc<dyn Runtime>, fills: Vec<Fill>) -> kontiki_runtime::Result<()> {
+pub fn fill(
+    runtime: Arc<dyn Runtime>,
+    data_dir: &Path,
+    fills: Vec<Fill>,
+) -> impl Future<Output = io::Result<()>> + use<> {
+    let stages = data_dir.join(STAGES);
     let task = spawn(TaskKind::PodWorker, async move {
-        let _guard = FILLING.lock().await;
-        for fill in &fills {
-            // A directory of a file server can block.
-            if let Ok(mut entries) = tokio::fs::read_dir(&fill.directory).await
-                && matches!(entries.next_entry().await, Ok(None))
-            {
-                runtime.fill(fill).await?;
-            }
+        for fill in fills {
+            run(&*runtime, &stages, fill).await?;
         }
-        Ok(())
+        io::Result::Ok(())
     });
-    let cancelled =
-        |error: tokio::task::JoinError| kontiki_runtime::Error::Refused(error.to_string());
-    task.await.map_err(cancelled)?
+    async move { task.await.map_err(io::Error::other)? }
 }
 
 #[cfg(test)]

@@ -1,7 +1,8 @@
 //! Fills a directory from an image, as Docker fills a new volume.
 //!
 //! The engine does the copying: it is asked for a container, which is never started, with a volume that is a bind mount of the
-//! directory. So owners, modes and links are exactly as under Docker, with any storage driver.
+//! directory. So owners, modes and links are exactly as under Docker, with any storage driver. It follows symbolic links
+//! in the directory as root, so that must be one which no pod can change.
 
 use std::collections::HashMap;
 

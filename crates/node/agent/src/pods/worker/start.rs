@@ -43,6 +43,10 @@ impl Worker {
         let Some(image) = self.provide_image(spec, &sandbox).await else {
             return Ok(());
         };
+        // Before the mounts are prepared, because a `subPath` creates a directory in its volume.
+        if !self.fill_volumes(spec, &image, &sandbox).await {
+            return Ok(());
+        }
         // Checked each time, because the engine may have been replaced or updated.
         let can_recurse = recursive_read_only::is_requested(spec) && {
             let supported = self.deps.runtime.info().await?.recursive_read_only;
@@ -65,9 +69,6 @@ impl Worker {
                 return Ok(());
             }
         };
-        if !self.fill_volumes(spec, &image, &sandbox).await {
-            return Ok(());
-        }
         container_spec.runtime = runtime;
         let own_labels = &mut container_spec.labels;
         own_labels.insert(labels::SANDBOX.to_owned(), sandbox.clone());
@@ -88,7 +89,8 @@ impl Worker {
         if fills.is_empty() {
             return true;
         }
-        let filling = compose::fill(Arc::clone(&self.deps.runtime), fills);
+        let data_dir = &self.deps.volumes.node.data_dir;
+        let filling = compose::fill(Arc::clone(&self.deps.runtime), data_dir, fills);
         match self.while_reconciling(spec, filling).await {
             Some(Ok(())) => {
                 let current = self.containers.running_sandbox();
