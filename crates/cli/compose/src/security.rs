@@ -2,10 +2,11 @@
 
 use anyhow::Result;
 use kontiki_apimachinery::names::{is_sysctl, unix_id};
-use kontiki_runtime::compose::{HostDevice, ULIMITS};
+use kontiki_runtime::compose::{HostDevice, ULIMITS, is_device_path};
 use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, append, set};
+use crate::mounts::clean;
 use crate::pod::{Container, Pod};
 
 /// The starts of the sysctls that every node allows.
@@ -175,16 +176,30 @@ fn ulimits(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
 fn devices(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) -> Result<()> {
     for mut device in service.mappings("devices")? {
         let source = device.text("source")?.unwrap_or_default();
-        if !source.starts_with('/') {
-            service.note("devices", format!("{source} is ignored: the container only gets devices that are named by their path"));
+        if !is_device_path(&source) {
+            service.note("devices", format!("{source} is ignored: the container only gets devices that are named by their path in /dev"));
             continue;
         }
         let permissions = device.text("permissions")?;
-        container.options.devices.push(HostDevice {
-            volume: pod.add_volume(json!({"hostPath": {"path": source}})),
-            target: device.text("target")?.unwrap_or(source),
-            read_only: permissions.is_some_and(|it| !it.contains('w')),
-        });
+        let read_only = permissions.is_some_and(|it| !it.contains('w'));
+        let volume = pod.add_volume(json!({"hostPath": {"path": source}}));
+        let target = clean(&device.text("target")?.unwrap_or(source));
+        // Nodes only grant a device that the container mounts. Of two at one path, the first stays.
+        if container
+            .options
+            .devices
+            .iter()
+            .all(|it| it.target != target)
+        {
+            let mut mount = json!({"name": volume, "mountPath": target});
+            set(&mut mount, "readOnly", read_only.then_some(true));
+            append(&mut container.spec["volumeMounts"], mount);
+            container.options.devices.push(HostDevice {
+                volume,
+                target,
+                read_only,
+            });
+        }
         pod.is_exclusive = true;
         device.finish();
     }

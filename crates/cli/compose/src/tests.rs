@@ -222,3 +222,12 @@ fn services_share_networks_and_volumes() {
     assert_eq!(pod(1)["volumes"], pod(2)["volumes"]);
     assert_eq!(pod(2)["containers"][0]["volumeMounts"][0]["readOnly"], true);
 }
+
+#[test]
+fn a_device_is_mounted() {
+    let (project, _) = converted("services: {a: {image: a, devices: ['/dev/fuse:/dev/a:r']}}");
+    assert_eq!(
+        template(&project)["spec"]["containers"][0]["volumeMounts"],
+        json!([{"name": "volume-0", "mountPath": "/dev/a", "readOnly": true}])
+    );
+}

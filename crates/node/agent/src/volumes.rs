@@ -25,6 +25,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 pub use self::error::{Error, VolumeError};
+use super::containers::compose;
 use super::containers::downward_api::PodAddresses;
 use super::pod::PodExt as _;
 use crate::cache::ObjectCache;
@@ -86,7 +87,12 @@ impl VolumeManager {
             return empty_dir::ensure(&self.node, pod, source, &root, group);
         }
         if let Some(host) = &volume.host_path {
-            return host_path::ensure(&host.path, host.type_.as_deref().unwrap_or(""));
+            let kind = host.type_.as_deref().unwrap_or("");
+            // A directory in place of a missing device would keep that from appearing.
+            if kind.is_empty() && compose::is_device(pod, &volume.name) {
+                return Ok(());
+            }
+            return host_path::ensure(&host.path, kind);
         }
         let is_csi = csi::name(&self.cache, pod, volume).is_some();
         if volume.image.is_some() || is_csi || nfs::is_nfs(&self.cache, pod, volume) {

@@ -5,6 +5,7 @@
 //! anything that the pod's spec does not name. Unknown options are errors, so that no agent ignores those of a later version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -80,8 +81,17 @@ pub struct ContainerOptions {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct HostDevice {
-    /// The pod's `hostPath` volume that names the device, so that policies against such volumes apply.
+    /// The pod's `hostPath` volume that names the device, so that policies against such volumes apply. The container has to
+    /// mount all of it at `target`, and only gets to read the device if that mount is read-only.
     pub volume: String,
     pub target: String,
     pub read_only: bool,
+}
+
+/// Whether a path of the node may be a [`HostDevice`]. The engine grants all devices below a directory, so this excludes those in
+/// which a pod could have created some.
+pub fn is_device_path(path: &str) -> bool {
+    let path = Path::new(path);
+    let is_plain = path.components().all(|part| part != Component::ParentDir);
+    is_plain && path.starts_with("/dev") && !path.starts_with("/dev/shm")
 }

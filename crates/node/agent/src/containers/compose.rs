@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::compose::{
-    ContainerOptions, HOST_GATEWAY, POD_ANNOTATION, PodOptions, ULIMITS,
+    ContainerOptions, HOST_GATEWAY, POD_ANNOTATION, PodOptions, ULIMITS, is_device_path,
 };
 use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, node_container};
 
@@ -26,7 +26,9 @@ pub enum Error {
     Name(String),
     #[error("annotation {POD_ANNOTATION}: the limit {0:?} cannot be set")]
     Ulimit(String),
-    #[error("annotation {POD_ANNOTATION}: the pod has no hostPath volume {0:?}")]
+    #[error(
+        "annotation {POD_ANNOTATION}: {0:?} is not a hostPath volume in /dev that is mounted at the device's path"
+    )]
     Device(String),
 }
 
@@ -72,7 +74,12 @@ pub fn with_user(image: &Image, options: &ContainerOptions) -> Image {
 }
 
 /// Adds the options to a container that has its security settings.
-pub fn apply(spec: &mut ContainerSpec, pod: &Pod, options: ContainerOptions) -> Result<(), Error> {
+pub fn apply(
+    spec: &mut ContainerSpec,
+    pod: &Pod,
+    container: &Container,
+    options: ContainerOptions,
+) -> Result<(), Error> {
     let is_refused = |name: &&String| !ULIMITS.contains(&name.as_str());
     if let Some(name) = options.ulimits.keys().find(is_refused) {
         return Err(Error::Ulimit(name.clone()));
@@ -87,14 +94,25 @@ pub fn apply(spec: &mut ContainerSpec, pod: &Pod, options: ContainerOptions) -> 
     }
     for device in options.devices {
         let host = volume(pod, &device.volume).and_then(|it| it.host_path.as_ref());
-        let host = host.ok_or(Error::Device(device.volume))?;
+        let host = host.filter(|host| is_device_path(&host.path));
+        let mut mounts = container.volume_mounts.iter().flatten();
+        let mount = mounts.find(|it| it.name == device.volume && it.mount_path == device.target);
+        let mount = mount.filter(|it| it.sub_path.is_none() && it.sub_path_expr.is_none());
+        let (host, mount) = host.zip(mount).ok_or(Error::Device(device.volume))?;
         spec.devices.push(Device {
             source: node_container::host_path(&host.path).display().to_string(),
             target: device.target,
-            read_only: device.read_only,
+            read_only: device.read_only || mount.read_only == Some(true),
         });
     }
     Ok(())
+}
+
+/// Whether a container of the pod asks for this volume as a device.
+pub fn is_device(pod: &Pod, volume: &str) -> bool {
+    let containers = pod_options(pod).unwrap_or_default().containers;
+    let mut devices = containers.values().flat_map(|options| &options.devices);
+    devices.any(|device| device.volume == volume)
 }
 
 fn volume<'a>(pod: &'a Pod, name: &str) -> Option<&'a Volume> {
@@ -176,8 +194,18 @@ mod tests {
         let pod = json!({
             "metadata": {"annotations": {POD_ANNOTATION: options.to_string()}},
             "spec": {
-                "containers": [{"name": "c", "securityContext": context}],
-                "volumes": [{"name": "tun", "hostPath": {"path": "/dev/net/tun"}}, {"name": "tmp", "emptyDir": {}}],
+                "containers": [{"name": "c", "securityContext": context, "volumeMounts": [
+                    {"name": "tun", "mountPath": "/dev/a"},
+                    {"name": "tun", "mountPath": "/dev/ro", "readOnly": true},
+                    {"name": "tun", "mountPath": "/dev/part", "subPath": "part"},
+                    {"name": "logs", "mountPath": "/dev/logs"},
+                ]}],
+                "volumes": [
+                    {"name": "tun", "hostPath": {"path": "/dev/net/tun"}},
+                    {"name": "unmounted", "hostPath": {"path": "/dev/null"}},
+                    {"name": "logs", "hostPath": {"path": "/dev/../var/log"}},
+                    {"name": "tmp", "emptyDir": {}},
+                ],
             },
         });
         serde_json::from_value(pod).unwrap()
@@ -192,7 +220,7 @@ mod tests {
             with_user(&Image::default(), &options),
         );
         security::apply(&mut spec, &default_node_info(), &pod, container, &image)?;
-        apply(&mut spec, &pod, options)?;
+        apply(&mut spec, &pod, container, options)?;
         Ok(spec)
     }
 
@@ -211,6 +239,21 @@ mod tests {
         for refused in [device("tmp"), real_time, json!({"later": true})] {
             assert!(spec(refused.clone(), json!({})).is_err(), "{refused}");
         }
+    }
+
+    #[test]
+    fn a_device_needs_a_mount_and_gets_no_more_than_that() {
+        let is_read_only = |volume: &str, target: &str| {
+            let options = json!({"devices": [{"volume": volume, "target": target}]});
+            spec(options, json!({}))
+                .ok()
+                .map(|it| it.devices[0].read_only)
+        };
+        assert_eq!(is_read_only("tun", "/dev/a"), Some(false));
+        assert_eq!(is_read_only("tun", "/dev/ro"), Some(true));
+        assert_eq!(is_read_only("tun", "/dev/part"), None);
+        assert_eq!(is_read_only("unmounted", "/dev/a"), None);
+        assert_eq!(is_read_only("logs", "/dev/logs"), None);
     }
 
     #[test]
