@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use kontiki_apimachinery::names::{is_sysctl, unix_id};
+use kontiki_client::json::items;
 use kontiki_runtime::compose::{HostDevice, ULIMITS, is_device_path};
 use serde_json::{Value, json};
 
@@ -21,6 +22,9 @@ const SAFE_SYSCTLS: [&str; 9] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
+
+/// Linux's default limit of locked memory.
+const MEMLOCK_BYTES: i64 = 8 << 20;
 
 pub fn take(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) -> Result<()> {
     let mut context = json!({});
@@ -163,6 +167,9 @@ fn ulimits(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
             let part = |part: &str| limit.as_i64().or(limit[part].as_i64()).unwrap_or(0);
             let limits = (part("soft"), part("hard"));
             container.options.ulimits.insert(name.clone(), limits);
+            if name == "memlock" && !(0..=MEMLOCK_BYTES).contains(&limits.1) {
+                allow_locking(service, container);
+            }
         } else {
             service.note(
                 "ulimits",
@@ -171,6 +178,31 @@ fn ulimits(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
         }
     }
     Ok(())
+}
+
+/// Nodes only raise `memlock` for a container with this capability, which Pod Security can see.
+fn allow_locking(service: &mut Mapping<'_>, container: &mut Container) {
+    let capabilities = &container.spec["securityContext"]["capabilities"];
+    let is_listed = |list: &str| {
+        items(&capabilities[list])
+            .iter()
+            .any(|it| *it == "IPC_LOCK")
+    };
+    if container.is_privileged() || is_listed("add") {
+        return;
+    }
+    if is_listed("drop") {
+        service.note(
+            "ulimits",
+            "without the capability IPC_LOCK, memlock is capped at the node's limit",
+        );
+        return;
+    }
+    append(
+        &mut container.spec["securityContext"]["capabilities"]["add"],
+        "IPC_LOCK".into(),
+    );
+    service.note("ulimits", "memlock adds the capability IPC_LOCK, which the Pod Security levels baseline and restricted forbid");
 }
 
 fn devices(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) -> Result<()> {

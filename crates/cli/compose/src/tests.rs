@@ -231,3 +231,15 @@ fn a_device_is_mounted() {
         json!([{"name": "volume-0", "mountPath": "/dev/a", "readOnly": true}])
     );
 }
+
+#[test]
+fn unlimited_locked_memory_shows_as_a_capability() {
+    let added = |limits: &str| {
+        let file = ["services: {a: {image: a, ulimits: {", limits, "}}}"].concat();
+        let (project, _) = converted(&file);
+        template(&project)["spec"]["containers"][0]["securityContext"]["capabilities"]["add"]
+            .clone()
+    };
+    assert_eq!(added("memlock: -1"), json!(["IPC_LOCK"]));
+    assert_eq!(added("memlock: 65536, nofile: 65536"), Value::Null);
+}

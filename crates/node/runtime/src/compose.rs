@@ -2,7 +2,8 @@
 //! into annotations, and agents read them.
 //!
 //! Anybody who can create a pod can set its annotation, and Pod Security does not look at it. So no option gives access to
-//! anything that the pod's spec does not name. Unknown options are errors, so that no agent ignores those of a later version.
+//! anything that the pod's spec does not name: a device takes a mount, and a limit above the node's takes a capability.
+//! Unknown options are errors, so that no agent ignores those of a later version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
@@ -67,7 +68,8 @@ pub struct ContainerOptions {
     pub no_entrypoint: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
-    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none.
+    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none. They are capped at the agent's own hard limits, and `nofile` at
+    /// the default of containers, unless the container has `SYS_RESOURCE`, or `IPC_LOCK` for `memlock`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, (i64, i64)>,
     /// The paths of mounts whose volumes, while they are empty, get the files that the image has there.

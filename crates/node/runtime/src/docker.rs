@@ -15,6 +15,7 @@ mod process_tree;
 mod processes;
 mod pull;
 mod system;
+mod ulimits;
 
 use std::collections::HashMap;
 use std::path::PathBuf;

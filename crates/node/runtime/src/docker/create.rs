@@ -20,13 +20,14 @@ pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
     let mut host_config = host_config(spec);
     defaults.apply(&mut host_config);
     host_config.init = Some(spec.init);
-    for (name, (soft, hard)) in &spec.ulimits {
+    for (name, wanted) in &spec.ulimits {
+        let (soft, hard) = super::ulimits::allowed(spec, name, *wanted, defaults.open_files);
         let limits = host_config.ulimits.get_or_insert_default();
         limits.retain(|limit| limit.name.as_ref() != Some(name));
         limits.push(ResourcesUlimits {
             name: Some(name.clone()),
-            soft: Some(*soft),
-            hard: Some(*hard),
+            soft: Some(soft),
+            hard: Some(hard),
         });
     }
     if defaults.has_selinux {
