@@ -75,6 +75,8 @@ pub struct Loaded {
     pub document: Value,
     /// The services that no active profile enables. Their `env_file` and `label_file` are not read.
     pub disabled: Map<String, Value>,
+    /// All top-level `volumes`, also those that `document` lacks because no enabled service uses them.
+    pub volumes: Value,
     /// Variables of the environment and of `.env`.
     pub variables: BTreeMap<String, String>,
 }
@@ -117,6 +119,7 @@ pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
     let mut document = schema::PROJECT.convert(document, "", &reader)?;
     let disabled = take_disabled(&mut document, options, &variables)?;
     consistency::check_project(&document, &disabled)?;
+    let volumes = document["volumes"].clone();
     consistency::drop_unused(&mut document);
     environment::resolve(&mut document, &variables, &reader)?;
     Ok(Loaded {
@@ -125,6 +128,7 @@ pub fn load(options: &Options, warnings: &Warnings) -> Result<Loaded> {
         folder,
         document,
         disabled,
+        volumes,
         variables,
     })
 }

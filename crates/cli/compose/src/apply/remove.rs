@@ -1,6 +1,6 @@
 //! Removes a project, or the parts of it that have left the file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Result;
@@ -9,8 +9,9 @@ use kontiki_io::output;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
+use crate::load::Loaded;
 use crate::mounts::ANONYMOUS;
-use crate::names::{NAME, is_workload, label_of, name_of};
+use crate::names::{NAME, is_workload, label_of, name, name_of, unique_name};
 use crate::progress::POLL_INTERVAL;
 use crate::project::Project;
 use crate::workload::{Record, mounted};
@@ -19,9 +20,16 @@ const CLAIM: &str = "PersistentVolumeClaim";
 /// How long after their grace period pods may take to be gone. Those of a node that is down never are.
 const STOP_MARGIN: Duration = Duration::from_secs(30);
 
-/// Deletes a project's objects, and waits until its containers have stopped. Returns how many objects there were.
-pub async fn down(cluster: &Cluster, with_volumes: bool) -> Result<usize> {
-    let is_kept = |it: &Value| it["kind"] == CLAIM && !with_volumes && !is_anonymous(it);
+/// Deletes a project's objects, and waits until its containers have stopped. Returns how many objects there were. Volumes that
+/// `file` marks as external stay, even if the project has created them.
+pub async fn down(cluster: &Cluster, with_volumes: bool, file: Option<&Loaded>) -> Result<usize> {
+    let volumes = file.map_or(&Value::Null, |file| &file.volumes);
+    let external = external_claims(volumes, &cluster.existing.label);
+    let is_kept = |it: &Value| {
+        it["kind"] == CLAIM
+            && !is_anonymous(it)
+            && (!with_volumes || external.contains(name_of(it)))
+    };
     let objects: Vec<&Value> = cluster
         .existing
         .own
@@ -30,6 +38,19 @@ pub async fn down(cluster: &Cluster, with_volumes: bool) -> Result<usize> {
         .collect();
     delete_all(cluster, &objects).await?;
     Ok(objects.len())
+}
+
+/// The claims that the external ones of a file's `volumes` name, and those that they had as the project's own.
+fn external_claims(volumes: &Value, label: &str) -> BTreeSet<String> {
+    let mut claims = BTreeSet::new();
+    for (key, volume) in volumes.as_object().into_iter().flatten() {
+        if volume["external"] == true || volume["external"] == "true" {
+            claims.insert(name(volume["name"].as_str().unwrap_or(key)));
+            claims.insert(name(&format!("{label}-{key}")));
+            claims.insert(unique_name(&format!("{label}/{key}")));
+        }
+    }
+    claims
 }
 
 fn is_anonymous(claim: &Value) -> bool {
@@ -141,6 +162,20 @@ pub async fn is_gone_within(cluster: &Cluster, object: &Value, timeout: Duration
 mod tests {
     use super::*;
     use crate::tests::converted;
+
+    #[test]
+    fn volumes_that_have_become_external_are_kept() {
+        let volumes = serde_json::json!({
+            "own": {"name": "shop_own"},
+            "data": {"name": "data", "external": true},
+            "db": {"name": "Old_DB", "external": true},
+        });
+        let kept = external_claims(&volumes, "shop");
+        for claim in ["data", "shop-data", "old-db"] {
+            assert!(kept.contains(claim), "{claim}");
+        }
+        assert!(!kept.contains("shop-own"));
+    }
 
     #[test]
     fn only_what_has_left_the_file_is_outdated() {

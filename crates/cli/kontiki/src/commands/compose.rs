@@ -223,8 +223,18 @@ pub async fn run(args: Args) -> Result<()> {
         }
         Action::Down { files, volumes, .. } => {
             options.files.extend(files.file);
-            let cluster = project.find(&options).await?;
-            let n_deleted = apply::down(&cluster, volumes).await?;
+            let file = volumes.then(|| kontiki_compose::load(&options, &Warnings::default()));
+            let file = match file.transpose() {
+                // With a project name, no file is needed. One that cannot be read may mark volumes as external.
+                Err(error) if error.is::<NoFile>() => None,
+                file => file?,
+            };
+            let cluster = match (&file, project.given_name()) {
+                // Standard input can only be read once.
+                (Some(file), None) => project.open(&file.name, &file.former_name).await?,
+                _ => project.find(&options).await?,
+            };
+            let n_deleted = apply::down(&cluster, volumes, file.as_ref()).await?;
             println!("Deleted {n_deleted} objects of project {}", cluster.project);
             Ok(())
         }
@@ -255,10 +265,14 @@ impl ProjectArgs {
         Cluster::open(objects, namespace, name, former_name).await
     }
 
+    /// An empty name counts as none. It would match every project of an earlier version, as those record no name.
+    fn given_name(&self) -> Option<&str> {
+        self.project_name.as_deref().filter(|it| !it.is_empty())
+    }
+
     /// Opens a running project. Its file is only needed for its name.
     async fn find(&self, options: &Options) -> Result<Cluster> {
-        // An empty name counts as none. It would match every project of an earlier version, as those record no name.
-        if let Some(name) = self.project_name.as_deref().filter(|it| !it.is_empty()) {
+        if let Some(name) = self.given_name() {
             return self.open(name, name).await;
         }
         let from_environment = std::env::var("COMPOSE_PROJECT_NAME").ok();
