@@ -2,10 +2,12 @@
 
 use anyhow::Result;
 use kontiki_apimachinery::names::{is_sysctl, unix_id};
-use kontiki_runtime::compose::{HostDevice, ULIMITS};
+use kontiki_client::json::items;
+use kontiki_runtime::compose::{HostDevice, ULIMITS, is_device_path};
 use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, append, set};
+use crate::mounts::clean;
 use crate::pod::{Container, Pod};
 
 /// The starts of the sysctls that every node allows.
@@ -20,6 +22,9 @@ const SAFE_SYSCTLS: [&str; 9] = [
     "net.ipv4.tcp_syncookies",
     "net.ipv4.tcp_wmem",
 ];
+
+/// Linux's default limit of locked memory.
+const MEMLOCK_BYTES: i64 = 8 << 20;
 
 pub fn take(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) -> Result<()> {
     let mut context = json!({});
@@ -162,6 +167,9 @@ fn ulimits(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
             let part = |part: &str| limit.as_i64().or(limit[part].as_i64()).unwrap_or(0);
             let limits = (part("soft"), part("hard"));
             container.options.ulimits.insert(name.clone(), limits);
+            if name == "memlock" && !(0..=MEMLOCK_BYTES).contains(&limits.1) {
+                allow_locking(service, container);
+            }
         } else {
             service.note(
                 "ulimits",
@@ -172,19 +180,58 @@ fn ulimits(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
     Ok(())
 }
 
+/// Nodes only raise `memlock` for a container with this capability, which Pod Security can see.
+fn allow_locking(service: &mut Mapping<'_>, container: &mut Container) {
+    let capabilities = &container.spec["securityContext"]["capabilities"];
+    let is_listed = |list: &str| {
+        items(&capabilities[list])
+            .iter()
+            .any(|it| *it == "IPC_LOCK")
+    };
+    if container.is_privileged() || is_listed("add") {
+        return;
+    }
+    if is_listed("drop") {
+        service.note(
+            "ulimits",
+            "without the capability IPC_LOCK, memlock is capped at the node's limit",
+        );
+        return;
+    }
+    append(
+        &mut container.spec["securityContext"]["capabilities"]["add"],
+        "IPC_LOCK".into(),
+    );
+    service.note("ulimits", "memlock adds the capability IPC_LOCK, which the Pod Security levels baseline and restricted forbid");
+}
+
 fn devices(service: &mut Mapping<'_>, container: &mut Container, pod: &mut Pod) -> Result<()> {
     for mut device in service.mappings("devices")? {
         let source = device.text("source")?.unwrap_or_default();
-        if !source.starts_with('/') {
-            service.note("devices", format!("{source} is ignored: the container only gets devices that are named by their path"));
+        if !is_device_path(&source) {
+            service.note("devices", format!("{source} is ignored: the container only gets devices that are named by their path in /dev"));
             continue;
         }
         let permissions = device.text("permissions")?;
-        container.options.devices.push(HostDevice {
-            volume: pod.add_volume(json!({"hostPath": {"path": source}})),
-            target: device.text("target")?.unwrap_or(source),
-            read_only: permissions.is_some_and(|it| !it.contains('w')),
-        });
+        let read_only = permissions.is_some_and(|it| !it.contains('w'));
+        let volume = pod.add_volume(json!({"hostPath": {"path": source}}));
+        let target = clean(&device.text("target")?.unwrap_or(source));
+        // Nodes only grant a device that the container mounts. Of two at one path, the first stays.
+        if container
+            .options
+            .devices
+            .iter()
+            .all(|it| it.target != target)
+        {
+            let mut mount = json!({"name": volume, "mountPath": target});
+            set(&mut mount, "readOnly", read_only.then_some(true));
+            append(&mut container.spec["volumeMounts"], mount);
+            container.options.devices.push(HostDevice {
+                volume,
+                target,
+                read_only,
+            });
+        }
         pod.is_exclusive = true;
         device.finish();
     }

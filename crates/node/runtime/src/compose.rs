@@ -2,9 +2,11 @@
 //! into annotations, and agents read them.
 //!
 //! Anybody who can create a pod can set its annotation, and Pod Security does not look at it. So no option gives access to
-//! anything that the pod's spec does not name. Unknown options are errors, so that no agent ignores those of a later version.
+//! anything that the pod's spec does not name: a device takes a mount, and a limit above the node's takes a capability.
+//! Unknown options are errors, so that no agent ignores those of a later version.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
 
@@ -66,7 +68,8 @@ pub struct ContainerOptions {
     pub no_entrypoint: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stop_signal: Option<String>,
-    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none.
+    /// Soft and hard limits, out of [`ULIMITS`]; -1 for none. They are capped at the agent's own hard limits, and `nofile` at
+    /// the default of containers, unless the container has `SYS_RESOURCE`, or `IPC_LOCK` for `memlock`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub ulimits: BTreeMap<String, (i64, i64)>,
     /// The paths of mounts whose volumes, while they are empty, get the files that the image has there.
@@ -80,8 +83,17 @@ pub struct ContainerOptions {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 pub struct HostDevice {
-    /// The pod's `hostPath` volume that names the device, so that policies against such volumes apply.
+    /// The pod's `hostPath` volume that names the device, so that policies against such volumes apply. The container has to
+    /// mount all of it at `target`, and only gets to read the device if that mount is read-only.
     pub volume: String,
     pub target: String,
     pub read_only: bool,
+}
+
+/// Whether a path of the node may be a [`HostDevice`]. The engine grants all devices below a directory, so this excludes those in
+/// which a pod could have created some.
+pub fn is_device_path(path: &str) -> bool {
+    let path = Path::new(path);
+    let is_plain = path.components().all(|part| part != Component::ParentDir);
+    is_plain && path.starts_with("/dev") && !path.starts_with("/dev/shm")
 }
