@@ -69,9 +69,9 @@ async fn deleted_namespace_is_brought_back_after_a_restart() {
         .map(|it| it["change"].as_str().unwrap())
         .collect();
     assert_eq!(changes, ["created", "changed", "deleted", "created"]);
-    assert!(
-        versions
-            .iter()
-            .all(|it| it["by"] == last["by"] && it["time"] != "-")
-    );
+    assert_eq!(versions[0]["by"], "kubectl-client-side-apply");
+    for version in versions {
+        assert_eq!(version["user"], "kubernetes-admin");
+        assert_ne!(version["time"], "-");
+    }
 }

@@ -210,19 +210,32 @@ impl Version {
 
     /// The author and the time of a version; `-` for what is unknown.
     pub fn author(&self) -> (String, String) {
-        let newest = match &self.origin {
-            Origin::User { user, time } => return (user.clone(), time.clone()),
-            Origin::ManagedFields => items(&self.object["metadata"]["managedFields"])
-                .iter()
-                .filter(|it| it["subresource"] != "status")
-                .max_by_key(|it| text(&it["time"])),
-            Origin::Unknown => None,
-        };
-        let text = |field: &str| {
-            let value = newest.and_then(|it| it[field].as_str());
-            value.unwrap_or("-").to_owned()
-        };
-        (text("manager"), text("time"))
+        match &self.origin {
+            Origin::User { user, time } => (user.clone(), time.clone()),
+            _ => (self.manager(), self.of_newest_manager("time")),
+        }
+    }
+
+    /// The user who made a version, if the cluster has recorded it.
+    pub fn user(&self) -> Option<&str> {
+        match &self.origin {
+            Origin::User { user, .. } => Some(user),
+            _ => None,
+        }
+    }
+
+    /// The field manager that last wrote to the object, such as `kubectl`; `-` if it is unknown.
+    pub fn manager(&self) -> String {
+        self.of_newest_manager("manager")
+    }
+
+    fn of_newest_manager(&self, field: &str) -> String {
+        let newest = items(&self.object["metadata"]["managedFields"])
+            .iter()
+            .filter(|it| it["subresource"] != "status" && self.origin != Origin::Unknown)
+            .max_by_key(|it| text(&it["time"]));
+        let value = newest.and_then(|it| it[field].as_str());
+        value.unwrap_or("-").to_owned()
     }
 
     /// See [`content_of`].

@@ -91,14 +91,14 @@ pub async fn run(args: Args) -> Result<()> {
     let (_, _, history) = target.read().await?;
     if args.format.is_document() {
         let versions = history.versions.iter().map(|version| {
-            let (author, time) = version.author();
+            let (_, time) = version.author();
             let object = if args.show_secrets {
                 version.object.clone()
             } else {
                 secrets::masked(&version.object)
             };
-            json!({"revision": version.revision, "change": describe(version.change), "by": author, "time": time,
-                "object": object})
+            json!({"revision": version.revision, "change": describe(version.change), "by": version.manager(),
+                "user": version.user(), "time": time, "object": object})
         });
         let document = json!({"since": history.since, "versions": versions.collect::<Vec<_>>()});
         return args.format.print(&document);
@@ -137,7 +137,7 @@ async fn list_recent(args: &Args) -> Result<()> {
     }
     if args.format.is_document() {
         let to_json = |(it, fields): &(&Change, Vec<String>)| {
-            json!({"revision": it.revision, "change": describe(it.change), "by": it.user, "time": it.time,
+            json!({"revision": it.revision, "change": describe(it.change), "user": it.user, "time": it.time,
                 "resource": it.resource, "namespace": it.namespace, "name": it.name, "fields": fields,
                 "contents": it.n_contents})
         };
