@@ -102,7 +102,7 @@ fn outline(value: &Value, schema: Option<&Schema>) -> Value {
 }
 
 /// What earlier files said about an object: the record, and the fields that Kontiki has set by server-side apply, as it did up to
-/// version 0.2. Null if there is neither.
+/// version 0.1. Null if there is neither.
 pub(super) fn original(current: &Value, schema: Option<&Schema>) -> Value {
     let record = stored(current).and_then(|it| serde_json::from_str(it).ok());
     let mut original: Value = record.unwrap_or_default();
