@@ -53,6 +53,8 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     hooks: Hooks {
         default,
         admit,
+        prepare_create: drop_config_source,
+        prepare_update: |new, _| drop_config_source(new),
         validate,
         validate_status: |new, old| validate_status(new, Some(old)),
         warnings,
@@ -63,11 +65,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     ..BuiltIn::new::<Node>()
 });
 
+/// Dynamic kubelet configuration was removed. Upstream drops its field only after admission, which forbids a node to set it.
+fn drop_config_source(object: &mut Value) {
+    crate::disabled::remove_from(object, &["spec", "configSource"]);
+}
+
 fn default(object: &mut Value) {
     crate::disabled::remove_from(object, &["spec", "podPreemptionPolicy"]);
     if let Some(Value::Object(spec)) = object.get_mut("spec") {
-        // Dynamic kubelet configuration was removed, and upstream drops its fields.
-        spec.remove("configSource");
         let first = spec.get("podCIDRs").and_then(|list| list.get(0)).cloned();
         match (spec.get("podCIDR").cloned(), first) {
             // If they differ, the legacy `podCIDR` wins, because old clients only know that field.
