@@ -29,6 +29,7 @@ const ENGINE_OWNERS: &[(&str, &str)] = &[
 const INTERNAL_WRITERS: &[&str] = &[
     "control-plane/apiserver/src/admission/resource_quota.rs",
     "control-plane/apiserver/src/authn/revocation.rs",
+    "control-plane/apiserver/src/history.rs",
     "control-plane/apiserver/src/verbs/batch.rs",
     "control-plane/apiserver/src/verbs/batch/staging.rs",
     "control-plane/apiserver/src/verbs/list.rs",

@@ -96,7 +96,7 @@ async fn non_object_result(server: &TestServer) -> Result<()> {
     let (path, _) = create(server, "object").await?;
     let patch = json!([{"op": "replace", "path": "", "value": []}]);
     let reply = server.admin().patch("json", &path, &patch).await?;
-    reply.expect_error(400, "BadRequest", "not a JSON object")?;
+    reply.expect_error(422, "Invalid", "not a JSON object")?;
     let request = PatchRequest {
         r#ref: Some(ObjectRef {
             version: "v1".into(),
