@@ -3,15 +3,13 @@
 use anyhow::{Context, Result};
 use kontiki_apimachinery::names::env_var;
 use kontiki_client::json::items;
+use kontiki_runtime::compose::HealthCheck;
 use serde_json::{Value, json};
 
 use crate::mapping::{Mapping, append, set};
 use crate::pod::{Container, Pod};
 use crate::units::literal;
 
-/// Docker's defaults for health checks.
-const CHECK_SECONDS: i64 = 30;
-const CHECK_RETRIES: i64 = 3;
 /// Docker's default for `stop_grace_period`.
 const GRACE_SECONDS: i64 = 10;
 
@@ -27,13 +25,13 @@ pub fn take(
     set(spec, "workingDir", service.text("working_dir")?);
     set(spec, "stdin", service.flag("stdin_open")?.then_some(true));
     set(spec, "tty", service.flag("tty")?.then_some(true));
-    set(spec, "readinessProbe", readiness_probe(service)?);
     set(spec, "resources", resources(service, deploy)?);
     for (key, field) in [("post_start", "postStart"), ("pre_stop", "preStop")] {
         if let Some(command) = hook(service, key)? {
             spec["lifecycle"][field] = json!({"exec": {"command": command}});
         }
     }
+    health_check(service, container)?;
     container.options.init = service.flag("init")?;
     container.options.stop_signal = service.text("stop_signal")?;
     let grace = service
@@ -77,36 +75,26 @@ fn environment(service: &mut Mapping<'_>) -> Result<Vec<Value>> {
 }
 
 /// A health check becomes a readiness probe, not a liveness probe, because Compose never restarts an unhealthy container.
-fn readiness_probe(service: &mut Mapping<'_>) -> Result<Option<Value>> {
-    let is_configured = service.has("healthcheck");
-    let mut check = service.nested("healthcheck")?;
-    let test = literals(&check.strings("test")?);
-    let or = |value: Option<i64>, default| value.filter(|it| *it > 0).unwrap_or(default);
-    let interval = or(check.seconds("interval")?, CHECK_SECONDS);
-    let timeout = or(check.seconds("timeout")?, CHECK_SECONDS);
-    let retries = or(check.number("retries")?, CHECK_RETRIES).min(i32::MAX.into());
-    let is_disabled = check.flag("disable")?;
-    // No grace period is needed: a pod is not ready until its probe first succeeds.
-    check.skip(&["start_period", "start_interval"]);
-    check.finish();
-    let command = match test.split_first() {
-        _ if is_disabled || !is_configured => return Ok(None),
-        Some((kind, words)) if kind == "CMD" && !words.is_empty() => json!(words),
-        Some((kind, words)) if kind == "CMD-SHELL" => {
-            json!([&["/bin/sh", "-c"].map(String::from)[..], words].concat())
-        }
-        Some((kind, _)) if kind == "NONE" => return Ok(None),
-        _ => {
-            service.note("healthcheck", "there is no `test`, and that of the image is not run, so the service counts as healthy once it has started");
-            return Ok(None);
-        }
+/// Without a `test`, the node makes the probe from the image's.
+fn health_check(service: &mut Mapping<'_>, container: &mut Container) -> Result<()> {
+    let mut keys = service.nested("healthcheck")?;
+    let count = |number: i64| (number > 0).then(|| i32::try_from(number).unwrap_or(i32::MAX));
+    let mut check = HealthCheck {
+        command: HealthCheck::command_of(&keys.strings("test")?, &[]),
+        interval_seconds: keys.seconds("interval")?.and_then(count),
+        timeout_seconds: keys.seconds("timeout")?.and_then(count),
+        retries: keys.number("retries")?.and_then(count),
     };
-    Ok(Some(json!({
-        "exec": {"command": command},
-        "failureThreshold": retries,
-        "periodSeconds": interval,
-        "timeoutSeconds": timeout,
-    })))
+    if keys.flag("disable")? {
+        check.command = Some(Vec::new());
+    }
+    keys.skip(&["start_period", "start_interval"]);
+    keys.finish();
+    match check.probe(literal) {
+        Some(probe) => container.spec["readinessProbe"] = probe,
+        None => container.options.health_check = check,
+    }
+    Ok(())
 }
 
 /// The one command that runs all hooks under a key.

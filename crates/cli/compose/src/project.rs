@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, bail};
-use kontiki_client::json::items;
 use serde_json::{Map, Value, json};
 
 use crate::cluster::Existing;
 use crate::load::Loaded;
 use crate::mapping::{Mapping, Warnings};
 use crate::names::{Names, distinct, name_of};
-use crate::service::{Condition, Converter, Service};
+use crate::service::{Converter, Service};
 use crate::workload::{RECORD, mounted};
 use crate::{mounts, networks, shared};
 
@@ -104,7 +103,7 @@ pub fn convert(loaded: Loaded, existing: &Existing, warnings: &Warnings) -> Resu
         converted.push(converter.convert(name, keys(name)?, guests)?);
     }
     let mut services = ordered(converted, warnings);
-    note_restarts_and_health(&services, warnings);
+    note_restarts(&services, warnings);
     let shared = converter.shared;
     keep_together(&mut services, &shared.objects, &names.label);
     let disabled = loaded.disabled.keys();
@@ -193,23 +192,12 @@ fn note_shared_network(services: &Value, warnings: &Warnings) {
     }
 }
 
-fn note_restarts_and_health(services: &[Service], warnings: &Warnings) {
+fn note_restarts(services: &[Service], warnings: &Warnings) {
     let restarted = services.iter().filter(|it| it.restarts_unasked);
     let restarted: Vec<&str> = restarted.map(|it| it.name.as_str()).collect();
     if !restarted.is_empty() {
         let names = restarted.join(", ");
         warnings.push(format!("unlike under Compose, a container is restarted when it exits, unless it has `restart: \"no\"` or `on-failure`: {names}"));
-    }
-    for service in services {
-        let after = services.iter().flat_map(|it| &it.after);
-        let mut after = after.filter(|it| it.condition == Condition::Healthy);
-        let containers = items(&service.workload["spec"]["template"]["spec"]["containers"]);
-        if containers.iter().all(|it| it["readinessProbe"].is_null())
-            && after.any(|it| service.runs(&it.service))
-        {
-            let name = &service.name;
-            warnings.push(format!("services.{name}: the image's HEALTHCHECK is not run, so others only wait for it to start; add a `healthcheck`"));
-        }
     }
 }
 

@@ -83,9 +83,10 @@ fn state(replica: &Replica, now_ms: u64) -> (&'static str, String) {
     } else if let Some(running) = state.get("running") {
         let is_checked = replica.entry("spec", "containers")["readinessProbe"].is_object();
         let health = match (is_checked, status["ready"] == true) {
-            (false, _) => "",
+            (false, true) => "",
             (true, true) => " (healthy)",
-            (true, false) => " (not healthy)",
+            // Without a probe in the pod, this is the result of the image's health check.
+            (_, false) => " (not healthy)",
         };
         (
             "running",

@@ -224,6 +224,23 @@ fn services_share_networks_and_volumes() {
 }
 
 #[test]
+fn a_health_check_without_a_test_changes_the_images() {
+    for (check, expected) in [
+        ("{interval: 5s, retries: 0}", json!({"intervalSeconds": 5})),
+        ("{disable: true}", json!({"command": []})),
+        ("{test: [NONE]}", json!({"command": []})),
+        ("{test: 'true'}", Value::Null),
+    ] {
+        let file = ["services: {a: {image: a, healthcheck: ", check, "}}"].concat();
+        let (project, _) = converted(&file);
+        let options = annotation(template(&project), POD_ANNOTATION);
+        assert_eq!(options["containers"]["a"]["healthCheck"], expected);
+        let probe = &template(&project)["spec"]["containers"][0]["readinessProbe"];
+        assert_eq!(probe.is_object(), expected.is_null(), "{check}");
+    }
+}
+
+#[test]
 fn a_device_is_mounted() {
     let (project, _) = converted("services: {a: {image: a, devices: ['/dev/fuse:/dev/a:r']}}");
     assert_eq!(

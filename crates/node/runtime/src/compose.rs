@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Component, Path};
 
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 /// The annotation of a pod that holds its [`PodOptions`].
 pub const POD_ANNOTATION: &str = "kontiki.io/compose-options";
@@ -18,6 +19,8 @@ pub const NETWORKS_ANNOTATION: &str = "kontiki.io/compose-networks";
 pub const HOST_GATEWAY: &str = "host-gateway";
 /// The limits that a container may set. Others, such as `rtprio`, would let it starve its node.
 pub const ULIMITS: [&str; 5] = ["core", "memlock", "nofile", "nproc", "stack"];
+/// The reason of the event that says that a container has a lower limit than it asks for.
+pub const ULIMIT_CAPPED: &str = "UlimitCapped";
 
 /// The names by which the services of Compose projects know one of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,6 +80,69 @@ pub struct ContainerOptions {
     pub fill: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<HostDevice>,
+    /// Changes to the image's health check, which decides the readiness of a container that has no readiness probe.
+    #[serde(skip_serializing_if = "HealthCheck::is_empty")]
+    pub health_check: HealthCheck,
+}
+
+/// A health check of Docker. What is absent is inherited from the image, or has Docker's default.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub struct HealthCheck {
+    /// The program and its arguments; empty if the check is disabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub command: Option<Vec<String>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub interval_seconds: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_seconds: Option<i32>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retries: Option<i32>,
+}
+
+impl HealthCheck {
+    /// Docker's default for the interval and the timeout.
+    const SECONDS: i32 = 30;
+    /// Docker's default for the retries.
+    const RETRIES: i32 = 3;
+
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+
+    /// The command of Docker's `test`; `None` if that is inherited. `shell` is the image's `SHELL`, if it has one.
+    pub fn command_of(test: &[String], shell: &[String]) -> Option<Vec<String>> {
+        let (kind, words) = test.split_first()?;
+        Some(match kind.as_str() {
+            "CMD" => words.to_vec(),
+            "CMD-SHELL" if shell.is_empty() => [&["/bin/sh".into(), "-c".into()], words].concat(),
+            "CMD-SHELL" => [shell, words].concat(),
+            _ => Vec::new(),
+        })
+    }
+
+    #[must_use]
+    pub fn inherit(self, image: &Self) -> Self {
+        Self {
+            command: self.command.or_else(|| image.command.clone()),
+            interval_seconds: self.interval_seconds.or(image.interval_seconds),
+            timeout_seconds: self.timeout_seconds.or(image.timeout_seconds),
+            retries: self.retries.or(image.retries),
+        }
+    }
+
+    /// The check as a Kubernetes probe, if it has a command. It needs no start period, because a container is not ready until
+    /// its probe first succeeds. `escape` has to keep `$(NAME)` in a word from being expanded.
+    pub fn probe(&self, escape: fn(&str) -> String) -> Option<Value> {
+        let command = self.command.as_ref().filter(|words| !words.is_empty())?;
+        let command = Vec::from_iter(command.iter().map(|word| escape(word)));
+        Some(json!({
+            "exec": {"command": command},
+            "failureThreshold": self.retries.unwrap_or(Self::RETRIES),
+            "periodSeconds": self.interval_seconds.unwrap_or(Self::SECONDS),
+            "timeoutSeconds": self.timeout_seconds.unwrap_or(Self::SECONDS),
+        }))
+    }
 }
 
 /// A device of the node.

@@ -17,7 +17,7 @@ mod pull;
 mod system;
 mod ulimits;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -189,6 +189,17 @@ impl Runtime for Docker {
             let defaults = self.defaults.within_engine_limits(&self.socket).await;
             let body = create::body(spec, &defaults);
             Ok(client.create_container(Some(options), body).await?.id)
+        }
+        .boxed()
+    }
+
+    fn ulimits<'a>(
+        &'a self,
+        spec: &'a ContainerSpec,
+    ) -> BoxFuture<'a, BTreeMap<String, (i64, i64)>> {
+        async move {
+            let defaults = self.defaults.within_engine_limits(&self.socket).await;
+            ulimits::granted(spec, defaults.open_files)
         }
         .boxed()
     }

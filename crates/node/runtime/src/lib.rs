@@ -12,6 +12,7 @@ pub mod node_container;
 mod streams;
 mod types;
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bytes::Bytes;
@@ -53,6 +54,13 @@ pub trait Runtime: Send + Sync + 'static {
     fn list(&self, labels: Vec<(&'static str, String)>) -> BoxFuture<'_, Result<Vec<Summary>>>;
     fn inspect<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<Container>>;
     fn create<'a>(&'a self, spec: &'a ContainerSpec) -> BoxFuture<'a, Result<String>>;
+    /// The limits that a container gets for those that it asks for.
+    fn ulimits<'a>(
+        &'a self,
+        spec: &'a ContainerSpec,
+    ) -> BoxFuture<'a, BTreeMap<String, (i64, i64)>> {
+        Box::pin(std::future::ready(spec.ulimits.clone()))
+    }
     /// Copies a directory of an image, with its owner and mode, into an empty directory of the machine. No pod may be able to
     /// change that directory.
     fn fill<'a>(&'a self, fill: &'a Fill) -> BoxFuture<'a, Result<()>>;

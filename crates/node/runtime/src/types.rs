@@ -228,6 +228,8 @@ pub struct Image {
     pub digests: Vec<String>,
     /// The image's `USER`.
     pub user: String,
+    /// The image's `HEALTHCHECK`.
+    pub health_check: crate::compose::HealthCheck,
     pub size_bytes: u64,
 }
 

@@ -43,7 +43,7 @@ pub async fn check(cluster: &Cluster, project: &Project) -> Result<bool> {
     }
     output::warn(&format!(
         "some nodes have an older agent ({older}). There, services only resolve by the names of their Services, new volumes stay \
-         empty, and host-gateway, init, ulimits, devices and stop_signal have no effect; run `kontiki upgrade`"
+         empty, and host-gateway, init, ulimits, devices, stop_signal and an image's HEALTHCHECK have no effect; run `kontiki upgrade`"
     ));
     Ok(true)
 }

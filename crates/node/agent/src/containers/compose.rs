@@ -1,17 +1,18 @@
 //! Applies the options of pods that belong to a Compose project (see [`kontiki_runtime::compose`]).
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Container, Pod, Volume};
+use k8s_openapi::api::core::v1::{Container, Pod, Probe, Volume};
 use kontiki_apimachinery::names::dns1123_label;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::compose::{
     ContainerOptions, HOST_GATEWAY, POD_ANNOTATION, PodOptions, ULIMITS, is_device_path,
 };
-use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, node_container};
+use kontiki_runtime::{ContainerSpec, Device, Fill, Image, Runtime, labels, node_container};
 
 use super::downward_api::PodAddresses;
 use crate::pod::{PodExt as _, is_read_only_volume};
@@ -78,6 +79,7 @@ pub fn apply(
     spec: &mut ContainerSpec,
     pod: &Pod,
     container: &Container,
+    image: &Image,
     options: ContainerOptions,
 ) -> Result<(), Error> {
     let is_refused = |name: &&String| !ULIMITS.contains(&name.as_str());
@@ -91,6 +93,13 @@ pub fn apply(
     spec.ulimits = options.ulimits;
     if options.no_entrypoint {
         spec.entrypoint.get_or_insert_default();
+    }
+    if pod_options(pod).is_some() {
+        let check = options.health_check.inherit(&image.health_check);
+        let probe = check.probe(|word| word.replace('$', "$$"));
+        // An empty label hides one that the container would inherit from its image.
+        let probe = probe.map(|it| it.to_string()).unwrap_or_default();
+        spec.labels.insert(labels::HEALTH_CHECK.to_owned(), probe);
     }
     for device in options.devices {
         let host = volume(pod, &device.volume).and_then(|it| it.host_path.as_ref());
@@ -106,6 +115,27 @@ pub fn apply(
         });
     }
     Ok(())
+}
+
+/// The readiness probe that a container has from its image. It is in a label, so that it outlasts the agent and the image's tag.
+pub fn image_probe(pod: &Pod, container_labels: &BTreeMap<String, String>) -> Option<Probe> {
+    let probe = serde_json::from_str(container_labels.get(labels::HEALTH_CHECK)?).ok();
+    probe.filter(|_| pod_options(pod).is_some())
+}
+
+/// A message for each limit that is lower than the container asks for.
+pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64)>) -> Vec<String> {
+    let messages = spec.ulimits.iter().filter_map(|(name, wanted)| {
+        let (_, limit) = granted.get(name).filter(|granted| *granted != wanted)?;
+        let wanted = match wanted.1 {
+            -1 => "unlimited".to_owned(),
+            number => number.to_string(),
+        };
+        Some(format!(
+            "the ulimit {name} is {limit} instead of {wanted}, because this node allows no more without the capability SYS_RESOURCE"
+        ))
+    });
+    messages.collect()
 }
 
 /// Whether a container of the pod asks for this volume as a device.
@@ -220,7 +250,7 @@ mod tests {
             with_user(&Image::default(), &options),
         );
         security::apply(&mut spec, &default_node_info(), &pod, container, &image)?;
-        apply(&mut spec, &pod, container, options)?;
+        apply(&mut spec, &pod, container, &image, options)?;
         Ok(spec)
     }
 
@@ -254,6 +284,49 @@ mod tests {
         assert_eq!(is_read_only("tun", "/dev/part"), None);
         assert_eq!(is_read_only("unmounted", "/dev/a"), None);
         assert_eq!(is_read_only("logs", "/dev/logs"), None);
+    }
+
+    #[test]
+    fn the_images_health_check_is_a_probe_in_compose_pods_only() {
+        let check = json!({"command": ["echo", "$(A)"], "intervalSeconds": 5, "retries": 7});
+        let image = Image {
+            health_check: serde_json::from_value(check).unwrap(),
+            ..Image::default()
+        };
+        let labels = |pod: &Pod| {
+            let (mut spec, container) = (ContainerSpec::default(), &pod.spec().containers[0]);
+            let options = container_options(pod, container).unwrap();
+            apply(&mut spec, pod, container, &image, options).unwrap();
+            spec.labels
+        };
+        let with = |check| {
+            pod(
+                &json!({"containers": {"c": {"healthCheck": check}}}),
+                &json!({}),
+            )
+        };
+        let mut changed = with(json!({"retries": 2}));
+        let own = labels(&changed);
+        assert_eq!(
+            json!(image_probe(&changed, &own)),
+            json!({"exec": {"command": ["echo", "$$(A)"]}, "failureThreshold": 2, "periodSeconds": 5, "timeoutSeconds": 30})
+        );
+        let disabled = with(json!({"command": []}));
+        assert_eq!(image_probe(&disabled, &labels(&disabled)), None);
+        changed.metadata.annotations = None;
+        assert!(labels(&changed).is_empty());
+        assert_eq!(image_probe(&changed, &own), None);
+    }
+
+    #[test]
+    fn capped_limits_are_reported() {
+        let limits = json!({"ulimits": {"core": [0, 0], "nofile": [10, -1]}});
+        let spec = spec(limits, json!({})).unwrap();
+        let mut granted = spec.ulimits.clone();
+        granted.insert("nofile".into(), (10, 1000));
+        let messages = capped_ulimits(&spec, &granted);
+        assert_eq!(messages.len(), 1);
+        assert!(messages[0].starts_with("the ulimit nofile is 1000 instead of unlimited"));
     }
 
     #[test]

@@ -156,7 +156,7 @@ pub fn container(
         mounts::add_files(&mut spec, &volumes.node, pod, container, attempt)?;
         spec.devices = mounts::block_devices(volumes, pod, container)?;
     }
-    compose::apply(&mut spec, pod, container, options)?;
+    compose::apply(&mut spec, pod, container, &image, options)?;
     plugin_devices.apply(&mut spec);
     Ok(spec)
 }

@@ -402,11 +402,13 @@ impl Worker {
                 continue;
             }
             let started = plan::is_started(spec, running, &self.state);
+            let of_image = crate::containers::compose::image_probe(&self.pod, &running.labels);
             for kind in ProbeKind::ALL {
+                let of_image = of_image.as_ref().filter(|_| kind == ProbeKind::Readiness);
                 let key = (running.id.clone(), kind);
                 // The startup probe runs first. The others start when it has succeeded.
                 let due = (kind == ProbeKind::Startup) != started;
-                if let Some(probe) = kind.probe(spec)
+                if let Some(probe) = kind.probe(spec).or(of_image)
                     && due
                     && !self.probes.contains_key(&key)
                     && !self.terminations.contains_key(&running.id)

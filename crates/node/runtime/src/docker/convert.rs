@@ -5,10 +5,11 @@ use std::path::PathBuf;
 
 use bollard::models::{
     ContainerInspectResponse, ContainerStateStatusEnum, ContainerStatsResponse, EventMessage,
-    HostConfig, ImageInspect, ImageSummary, Runtime, SystemInfo,
+    HealthConfig, HostConfig, ImageInspect, ImageSummary, Runtime, SystemInfo,
 };
 use serde_json::Value;
 
+use crate::compose::HealthCheck;
 use crate::types::{
     Container, ContainerResources, ContainerState, Event, EventKind, Image, Info, Stats, Throttling,
 };
@@ -70,12 +71,29 @@ fn resources(host: HostConfig) -> ContainerResources {
 }
 
 pub fn image(found: ImageInspect) -> Image {
+    let config = found.config.unwrap_or_default();
     Image {
         id: found.id.unwrap_or_default(),
         tags: found.repo_tags.unwrap_or_default(),
         digests: found.repo_digests.unwrap_or_default(),
-        user: found.config.and_then(|it| it.user).unwrap_or_default(),
+        user: config.user.unwrap_or_default(),
+        health_check: health_check(
+            config.healthcheck.unwrap_or_default(),
+            &config.shell.unwrap_or_default(),
+        ),
         size_bytes: found.size.unwrap_or(0).max(0) as u64,
+    }
+}
+
+/// To Docker, 0 means the default.
+fn health_check(found: HealthConfig, shell: &[String]) -> HealthCheck {
+    let count = |number: i64| (number > 0).then(|| i32::try_from(number).unwrap_or(i32::MAX));
+    let seconds = |ns: i64| count(ns.saturating_add(999_999_999) / 1_000_000_000);
+    HealthCheck {
+        command: HealthCheck::command_of(&found.test.unwrap_or_default(), shell),
+        interval_seconds: found.interval.and_then(seconds),
+        timeout_seconds: found.timeout.and_then(seconds),
+        retries: found.retries.and_then(count),
     }
 }
 
@@ -124,6 +142,7 @@ pub fn listed(found: ImageSummary) -> Image {
         tags: named(found.repo_tags),
         digests: named(found.repo_digests),
         user: String::new(),
+        health_check: HealthCheck::default(),
         size_bytes: found.size.max(0) as u64,
     }
 }

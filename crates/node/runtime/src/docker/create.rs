@@ -20,12 +20,11 @@ pub fn body(spec: &ContainerSpec, defaults: &Defaults) -> ContainerCreateBody {
     let mut host_config = host_config(spec);
     defaults.apply(&mut host_config);
     host_config.init = Some(spec.init);
-    for (name, wanted) in &spec.ulimits {
-        let (soft, hard) = super::ulimits::allowed(spec, name, *wanted, defaults.open_files);
+    for (name, (soft, hard)) in super::ulimits::granted(spec, defaults.open_files) {
         let limits = host_config.ulimits.get_or_insert_default();
-        limits.retain(|limit| limit.name.as_ref() != Some(name));
+        limits.retain(|limit| limit.name.as_ref() != Some(&name));
         limits.push(ResourcesUlimits {
-            name: Some(name.clone()),
+            name: Some(name),
             soft: Some(soft),
             hard: Some(hard),
         });

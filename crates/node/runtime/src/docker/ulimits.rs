@@ -1,16 +1,20 @@
 //! Keeps the limits that a container asks for within those of its node, unless it has the capability to exceed them anyway.
 
+use std::collections::BTreeMap;
+
 use nix::sys::resource::{Resource, getrlimit};
 
 use crate::ContainerSpec;
 
-/// The soft and hard limit to set; -1 for none. `open_files` is the limit that containers get by default, or 0.
-pub(super) fn allowed(
-    spec: &ContainerSpec,
-    name: &str,
-    wanted: (i64, i64),
-    open_files: u64,
-) -> (i64, i64) {
+/// The soft and hard limits to set; -1 for none. `open_files` is the limit that containers get by default, or 0.
+pub(super) fn granted(spec: &ContainerSpec, open_files: u64) -> BTreeMap<String, (i64, i64)> {
+    let limits = spec.ulimits.iter();
+    limits
+        .map(|(name, wanted)| (name.clone(), allowed(spec, name, *wanted, open_files)))
+        .collect()
+}
+
+fn allowed(spec: &ContainerSpec, name: &str, wanted: (i64, i64), open_files: u64) -> (i64, i64) {
     if has(spec, "SYS_RESOURCE") || name == "memlock" && has(spec, "IPC_LOCK") {
         return wanted;
     }

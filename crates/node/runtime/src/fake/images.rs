@@ -81,6 +81,7 @@ impl Images {
             digests: Vec::new(),
             user: String::new(),
             size_bytes: 1,
+            ..Image::default()
         }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Container as Spec;
 use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_base::metrics::METRICS;
+use kontiki_runtime::compose::ULIMIT_CAPPED;
 use kontiki_runtime::{ContainerSpec, Error as RuntimeError, Image, Namespace, labels};
 
 use super::Worker;
@@ -79,6 +80,12 @@ impl Worker {
         }
         if let Some(text) = crate::containers::capabilities::warning(spec) {
             self.record_warning(Some(&spec.name), "UnknownCapability", &text);
+        }
+        if !container_spec.ulimits.is_empty() {
+            let granted = self.deps.runtime.ulimits(&container_spec).await;
+            for text in compose::capped_ulimits(&container_spec, &granted) {
+                self.record_warning(Some(&spec.name), ULIMIT_CAPPED, &text);
+            }
         }
         self.launch(spec, &container_spec).await
     }

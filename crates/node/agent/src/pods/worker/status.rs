@@ -152,7 +152,9 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     let running = newest.filter(|found| found.state.is_running());
     let ready = match running {
         Some(found) => {
-            let probed = spec.readiness_probe.is_none() || inputs.state.ready.contains(&found.id);
+            let has_probe = spec.readiness_probe.is_some()
+                || crate::containers::compose::image_probe(inputs.pod, &found.labels).is_some();
+            let probed = !has_probe || inputs.state.ready.contains(&found.id);
             is_started(spec, found, inputs.state) && probed
         }
         None => {
