@@ -3,6 +3,7 @@
 //! The engine copies as root and follows symbolic links, so it never gets a directory that a pod can change. It fills one in the
 //! agent's data directory, which has the same path for both also if the node is a container. The agent copies from there.
 
+mod attributes;
 mod copy;
 
 use std::collections::BTreeMap;

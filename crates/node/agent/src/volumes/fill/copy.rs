@@ -18,6 +18,7 @@ use nix::sys::stat::{Mode, UtimensatFlags, fstatat, futimens, mkdirat, utimensat
 use nix::sys::time::TimeSpec;
 use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
 
+use super::attributes;
 use crate::volumes::sub_path::open_plain;
 
 /// The start of the name of an incomplete copy. Several can exist in a volume of a file server.
@@ -60,7 +61,8 @@ impl EmptyVolume {
         set_access(&File::open(stage)?, &self.root.metadata()?)
     }
 
-    /// Copies the private directory with its owners, modes, times and links. Devices, pipes and sockets are left out.
+    /// Copies the private directory with its owners, modes, times, links and extended attributes. Devices, pipes and sockets are
+    /// left out.
     pub fn fill(&self, stage: &Path) -> io::Result<()> {
         let found = fs::metadata(stage)?;
         if fs::read_dir(stage)?.next().is_none() {
@@ -111,6 +113,7 @@ impl Copier<'_> {
                 let made = create_dir(to, name)?;
                 self.directory(&within.join(name), &made, depth + 1)?;
                 set_access(&made, &found)?;
+                attributes::copy(&File::open(entry.path())?, &made)?;
                 set_times(&made, &found)?;
             } else if found.is_symlink() {
                 copy_link(&entry.path(), &found, to, name)?;
@@ -133,8 +136,11 @@ fn copy_file(from: &Path, found: &Metadata, to: &File, name: &OsStr) -> io::Resu
     let flags = OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_NOFOLLOW;
     let mode = Mode::S_IRUSR | Mode::S_IWUSR;
     let mut made = File::from(openat(to, name, flags | OFlag::O_CLOEXEC, mode)?);
-    io::copy(&mut File::open(from)?, &mut made)?;
+    let mut from = File::open(from)?;
+    io::copy(&mut from, &mut made)?;
     set_access(&made, found)?;
+    // After the content and the owner, because a change of either clears file capabilities.
+    attributes::copy(&from, &made)?;
     set_times(&made, found)
 }
 
