@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 pub use self::remove::down;
 use crate::cluster::{Cluster, is_named};
 use crate::names::{MANAGED_BY, PART_OF, hash, label_of, name_of};
-use crate::progress::{POLL_INTERVAL, wait};
+use crate::progress::{POLL_INTERVAL, start, wait};
 use crate::project::Project;
 use crate::ps;
 use crate::service::{Condition, Service};
@@ -107,6 +107,10 @@ pub async fn up(cluster: &Cluster, project: &Project, options: &UpOptions) -> Re
         progress.end(outcome);
     }
     for service in project.services.iter().filter(|_| has_nodes) {
+        let own = (service.name.as_str(), &service.workload);
+        for line in start(cluster, own, options.timeout).await? {
+            output::warn(&line);
+        }
         report_ports(cluster, service).await?;
     }
     Ok(())
@@ -251,19 +255,8 @@ async fn published(cluster: &Cluster, name: &str, object: &Value) -> Result<Opti
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let (namespace, uid) = (&cluster.namespace, text(&found["metadata"]["uid"]));
-    let events =
-        format!("/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.uid%3D{uid}");
-    let events = objects
-        .get(&events)
-        .await
-        .ok()
-        .flatten()
-        .unwrap_or_default();
-    if let Some(event) = items(&events["items"])
-        .iter()
-        .rfind(|it| it["type"] == "Warning")
-    {
+    let namespace = &cluster.namespace;
+    if let Some(event) = cluster.warnings(&found).await.last() {
         // Its NodePorts would stay open.
         remove::delete(cluster, object).await?;
         bail!(

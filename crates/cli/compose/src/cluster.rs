@@ -199,6 +199,21 @@ impl Cluster {
         Ok(pods)
     }
 
+    /// The warning events of a stored object. There are none for a user who may not read events.
+    pub(crate) async fn warnings(&self, object: &Value) -> Vec<Value> {
+        let (namespace, uid) = (&self.namespace, text(&object["metadata"]["uid"]));
+        let path = format!(
+            "/api/v1/namespaces/{namespace}/events?fieldSelector=involvedObject.uid%3D{uid}"
+        );
+        let list = self.objects.get(&path).await.ok().flatten();
+        let list = list.unwrap_or_default();
+        let events = items(&list["items"]).iter();
+        events
+            .filter(|it| it["type"] == "Warning")
+            .cloned()
+            .collect()
+    }
+
     /// Fails unless all these services are in the cluster.
     pub(crate) fn check_services(&self, services: &[String]) -> Result<()> {
         let records = self.existing.workloads().map(Record::of);

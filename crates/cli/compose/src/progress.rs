@@ -7,6 +7,7 @@ use anyhow::{Result, bail};
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::pod_problems;
 use kontiki_io::output::Progress;
+use kontiki_runtime::compose::ULIMIT_CAPPED;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -25,26 +26,19 @@ pub async fn wait(
     condition: Condition,
     timeout: Duration,
 ) -> Result<()> {
-    let path = cluster.path(workload)?;
     let mut reported = BTreeSet::new();
     let reached = async {
         for n_polls in 1.. {
-            let Some(object) = cluster.objects.get(&path).await? else {
-                bail!("{name} was deleted while waiting for it");
-            };
+            let (object, pods) = observe(cluster, name, workload).await?;
             if condition != Condition::Started && true_condition(&object, "Failed").is_some() {
                 bail!("{name} has failed: see `kontiki compose logs {name}`");
             }
-            let mut pods = cluster.pods(workload).await?;
-            pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
             if has_reached(&object, &pods, condition) {
                 break;
             }
             if n_polls % POLLS_PER_REPORT == 0 {
-                let new = pods
-                    .iter()
-                    .flat_map(problems)
-                    .filter(|it| reported.insert(it.clone()));
+                let new = obstacles(cluster, &object, &pods).await.into_iter();
+                let new = new.filter(|it| reported.insert(it.clone()));
                 new.for_each(|line| progress.note(&line));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -68,8 +62,79 @@ pub async fn wait(
     }
 }
 
-fn problems(pod: &Value) -> Vec<String> {
-    let mut lines = pod_problems::describe(pod, &[]);
+/// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go away. Returns what users
+/// have to know: that obstacle, or why a container has failed at once, and the limits that a node has lowered.
+pub async fn start(
+    cluster: &Cluster,
+    (name, workload): (&str, &Value),
+    timeout: Duration,
+) -> Result<BTreeSet<String>> {
+    let started = async {
+        let (mut n_polls, mut was_blocked) = (0, false);
+        loop {
+            let (object, pods) = observe(cluster, name, workload).await?;
+            if has_reached(&object, &pods, Condition::Started) {
+                let mut lines = capped_limits(cluster, &pods).await;
+                lines.extend(pods.iter().flat_map(|pod| problems(pod, &[])));
+                return Ok(lines.iter().map(|it| format!("{name}: {it}")).collect());
+            }
+            n_polls += 1;
+            if n_polls % POLLS_PER_REPORT == 0 {
+                let lines = obstacles(cluster, &object, &pods).await;
+                if was_blocked && !lines.is_empty() {
+                    let line = |it| format!("{name} has not started yet: {it}");
+                    return Ok(lines.iter().map(line).collect());
+                }
+                was_blocked = !lines.is_empty();
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    };
+    let seconds = timeout.as_secs();
+    let late = format!("{name} has not started within {seconds} s; see `kontiki compose ps`");
+    let started = tokio::time::timeout(timeout, started).await;
+    started.unwrap_or_else(|_| Ok([late].into()))
+}
+
+/// A workload as it is now, and those of its pods that are not being deleted.
+async fn observe(cluster: &Cluster, name: &str, workload: &Value) -> Result<(Value, Vec<Value>)> {
+    let Some(object) = cluster.objects.get(&cluster.path(workload)?).await? else {
+        bail!("{name} was deleted while waiting for it");
+    };
+    let mut pods = cluster.pods(workload).await?;
+    pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());
+    Ok((object, pods))
+}
+
+async fn capped_limits(cluster: &Cluster, pods: &[Value]) -> Vec<String> {
+    let mut lines = Vec::new();
+    for pod in pods {
+        let events = cluster.warnings(pod).await;
+        let capped = events.iter().filter(|it| it["reason"] == ULIMIT_CAPPED);
+        lines.extend(capped.map(|it| text(&it["message"]).to_owned()));
+    }
+    lines
+}
+
+/// Why a workload has no pods, or what keeps them from running.
+async fn obstacles(cluster: &Cluster, workload: &Value, pods: &[Value]) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(refusal) = true_condition(workload, "ReplicaFailure") {
+        lines.push(text(&refusal["message"]).to_owned());
+    } else if pods.is_empty() {
+        let newest = cluster.warnings(workload).await.pop();
+        lines.extend(newest.map(|it| text(&it["message"]).to_owned()));
+    }
+    for pod in pods {
+        let mut events = cluster.warnings(pod).await;
+        events.retain(|it| it["reason"] != ULIMIT_CAPPED);
+        lines.extend(problems(pod, &events));
+    }
+    lines
+}
+
+fn problems(pod: &Value, events: &[Value]) -> Vec<String> {
+    let mut lines = pod_problems::describe(pod, events);
     lines.retain(|line| !line.ends_with(pod_problems::NOT_READY));
     lines.extend(why_unscheduled(pod).map(|why| format!("no node can run it: {why}")));
     lines
