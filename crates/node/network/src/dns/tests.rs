@@ -356,4 +356,7 @@ async fn compose_names_resolve_on_shared_networks_only() {
         let answer = ask(&server, &name, TYPE::A).await;
         assert_eq!(answer_text(&answer), expected, "{name}");
     }
+    // An empty answer would not end the client's search.
+    let answer = ask(&server, "db.web.shop.compose.cluster.local", TYPE::AAAA).await;
+    assert_eq!(answer_text(&answer), "10-244-1-1.shop.pod.cluster.local");
 }

@@ -5,6 +5,8 @@
 
 use std::sync::Arc;
 
+use simple_dns::{QTYPE, TYPE};
+
 use super::{Answer, Family, Lookup, merge};
 use crate::Address;
 use crate::services::Service;
@@ -17,10 +19,21 @@ impl Lookup<'_> {
         }
         let name = labels.join(".");
         let (ipv4, ipv6) = (&self.zone.ipv4, self.zone.ipv6.as_ref());
-        merge(
+        let answer = merge(
             self.in_family(ipv4, &name, client, namespace),
             ipv6.and_then(|ipv6| self.in_family(ipv6, &name, client, namespace)),
-        )
+        );
+        if answer != Answer::NoData || self.query.kind != QTYPE::TYPE(TYPE::AAAA) {
+            return answer;
+        }
+        // After an empty answer, glibc would go on to ask the outside for `db`, which may be slow or know another host of that
+        // name. An alias for a name without an IPv6 address ends its search.
+        let peers = peers(ipv4, &name, client, namespace);
+        let first = peers.iter().find_map(|peer| peer.hosts.first());
+        first.map_or(answer, |host| {
+            let dashed = host.ip.to_string().replace('.', "-");
+            Answer::Alias(self.zone.below(&format!("{dashed}.{namespace}.pod")))
+        })
     }
 
     fn in_family<A: Address>(
