@@ -7,7 +7,7 @@ use anyhow::{Result, bail};
 use kontiki_client::json::{items, text, true_condition};
 use kontiki_client::pod_problems;
 use kontiki_io::output::Progress;
-use kontiki_runtime::compose::ULIMIT_CAPPED;
+use kontiki_runtime::compose::DIFFERENCE;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
@@ -63,7 +63,7 @@ pub async fn wait(
 }
 
 /// Waits until a workload's containers have started, as Compose does, but not for an obstacle to go away. Returns what users
-/// have to know: that obstacle, or why a container has failed at once, and the limits that a node has lowered.
+/// have to know: that obstacle, or why a container has failed at once, and where it differs from what Compose would run.
 pub async fn start(
     cluster: &Cluster,
     (name, workload): (&str, &Value),
@@ -74,7 +74,7 @@ pub async fn start(
         loop {
             let (object, pods) = observe(cluster, name, workload).await?;
             if has_reached(&object, &pods, Condition::Started) {
-                let mut lines = capped_limits(cluster, &pods).await;
+                let mut lines = differences(cluster, &pods).await;
                 lines.extend(pods.iter().flat_map(|pod| problems(pod, &[])));
                 return Ok(lines.iter().map(|it| format!("{name}: {it}")).collect());
             }
@@ -106,12 +106,12 @@ async fn observe(cluster: &Cluster, name: &str, workload: &Value) -> Result<(Val
     Ok((object, pods))
 }
 
-async fn capped_limits(cluster: &Cluster, pods: &[Value]) -> Vec<String> {
+async fn differences(cluster: &Cluster, pods: &[Value]) -> Vec<String> {
     let mut lines = Vec::new();
     for pod in pods {
         let events = cluster.warnings(pod).await;
-        let capped = events.iter().filter(|it| it["reason"] == ULIMIT_CAPPED);
-        lines.extend(capped.map(|it| text(&it["message"]).to_owned()));
+        let found = events.iter().filter(|it| it["reason"] == DIFFERENCE);
+        lines.extend(found.map(|it| text(&it["message"]).to_owned()));
     }
     lines
 }
@@ -127,7 +127,7 @@ async fn obstacles(cluster: &Cluster, workload: &Value, pods: &[Value]) -> Vec<S
     }
     for pod in pods {
         let mut events = cluster.warnings(pod).await;
-        events.retain(|it| it["reason"] != ULIMIT_CAPPED);
+        events.retain(|it| it["reason"] != DIFFERENCE);
         lines.extend(problems(pod, &events));
     }
     lines

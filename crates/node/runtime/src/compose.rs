@@ -19,8 +19,8 @@ pub const NETWORKS_ANNOTATION: &str = "kontiki.io/compose-networks";
 pub const HOST_GATEWAY: &str = "host-gateway";
 /// The limits that a container may set. Others, such as `rtprio`, would let it starve its node.
 pub const ULIMITS: [&str; 5] = ["core", "memlock", "nofile", "nproc", "stack"];
-/// The reason of the event that says that a container has a lower limit than it asks for.
-pub const ULIMIT_CAPPED: &str = "UlimitCapped";
+/// The reason of the events that say where a container differs from what Compose would run, if only its node can know that.
+pub const DIFFERENCE: &str = "ComposeDifference";
 
 /// The names by which the services of Compose projects know one of them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

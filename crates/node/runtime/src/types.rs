@@ -230,6 +230,8 @@ pub struct Image {
     pub user: String,
     /// The image's `HEALTHCHECK`.
     pub health_check: crate::compose::HealthCheck,
+    /// The paths of the image's `VOLUME` instructions.
+    pub volumes: Vec<String>,
     pub size_bytes: u64,
 }
 

@@ -138,6 +138,25 @@ pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64
     messages.collect()
 }
 
+/// A message for each `VOLUME` of the image that a Compose service has no mount for. Compose would keep its files.
+pub fn unkept_volumes(pod: &Pod, container: &Container, image: &Image) -> Vec<String> {
+    let is_unkept = |path: &&String| {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        mounts.all(|it| Path::new(&it.mount_path) != Path::new(path)) && pod_options(pod).is_some()
+    };
+    let message = |path| {
+        format!(
+            "the files in {path}, a VOLUME of the image, are lost at each restart or update; to keep them, add that path to `volumes`"
+        )
+    };
+    image
+        .volumes
+        .iter()
+        .filter(is_unkept)
+        .map(message)
+        .collect()
+}
+
 /// Whether a container of the pod asks for this volume as a device.
 pub fn is_device(pod: &Pod, volume: &str) -> bool {
     let containers = pod_options(pod).unwrap_or_default().containers;
@@ -327,6 +346,20 @@ mod tests {
         let messages = capped_ulimits(&spec, &granted);
         assert_eq!(messages.len(), 1);
         assert!(messages[0].starts_with("the ulimit nofile is 1000 instead of unlimited"));
+    }
+
+    #[test]
+    fn volumes_of_the_image_without_a_mount_are_reported() {
+        let image = Image {
+            volumes: vec!["/dev/logs/".into(), "/dev/logs/db".into()],
+            ..Image::default()
+        };
+        let unkept = |pod: &Pod| unkept_volumes(pod, &pod.spec().containers[0], &image);
+        let mut pod = pod(&json!({}), &json!({}));
+        assert_eq!(unkept(&pod).len(), 1);
+        assert!(unkept(&pod)[0].contains("/dev/logs/db"));
+        pod.metadata.annotations = None;
+        assert!(unkept(&pod).is_empty());
     }
 
     #[test]

@@ -81,6 +81,7 @@ pub fn image(found: ImageInspect) -> Image {
             config.healthcheck.unwrap_or_default(),
             &config.shell.unwrap_or_default(),
         ),
+        volumes: config.volumes.unwrap_or_default(),
         size_bytes: found.size.unwrap_or(0).max(0) as u64,
     }
 }
@@ -143,6 +144,7 @@ pub fn listed(found: ImageSummary) -> Image {
         digests: named(found.repo_digests),
         user: String::new(),
         health_check: HealthCheck::default(),
+        volumes: Vec::new(),
         size_bytes: found.size.max(0) as u64,
     }
 }

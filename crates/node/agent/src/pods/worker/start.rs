@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Container as Spec;
 use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_base::metrics::METRICS;
-use kontiki_runtime::compose::ULIMIT_CAPPED;
+use kontiki_runtime::compose::DIFFERENCE;
 use kontiki_runtime::{ContainerSpec, Error as RuntimeError, Image, Namespace, labels};
 
 use super::Worker;
@@ -81,11 +81,13 @@ impl Worker {
         if let Some(text) = crate::containers::capabilities::warning(spec) {
             self.record_warning(Some(&spec.name), "UnknownCapability", &text);
         }
+        let mut differences = compose::unkept_volumes(&self.pod, spec, &image);
         if !container_spec.ulimits.is_empty() {
             let granted = self.deps.runtime.ulimits(&container_spec).await;
-            for text in compose::capped_ulimits(&container_spec, &granted) {
-                self.record_warning(Some(&spec.name), ULIMIT_CAPPED, &text);
-            }
+            differences.extend(compose::capped_ulimits(&container_spec, &granted));
+        }
+        for text in differences {
+            self.record_warning(Some(&spec.name), DIFFERENCE, &text);
         }
         self.launch(spec, &container_spec).await
     }
