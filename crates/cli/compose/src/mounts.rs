@@ -146,7 +146,14 @@ impl Mounts<'_> {
     fn volume(&mut self, mut keys: Mapping<'_>) -> Result<Option<String>> {
         let kind = keys.text("type")?.unwrap_or_else(|| "volume".into());
         let source = keys.text("source")?;
-        let target = clean(&keys.text("target")?.context("target is missing")?);
+        let target = keys.text("target")?.context("target is missing")?;
+        // Compose takes one letter for a Windows drive, and Docker then refuses the path.
+        if matches!(target.as_bytes(), [letter, b':', ..] if letter.is_ascii_alphabetic()) {
+            bail!(
+                "{target:?} is read as a path on a Windows drive; give the volume a name of more than one letter"
+            );
+        }
+        let target = clean(&target);
         let is_read_only = keys.flag("read_only")?;
         let mut mount = json!({"mountPath": target});
         set(&mut mount, "readOnly", is_read_only.then_some(true));

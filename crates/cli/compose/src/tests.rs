@@ -241,6 +241,23 @@ fn a_health_check_without_a_test_changes_the_images() {
 }
 
 #[test]
+fn a_volume_that_is_read_as_a_drive_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("compose.yaml");
+    let text = "{name: shop, services: {a: {image: a, volumes: ['d:/data']}}, volumes: {d: {}}}";
+    std::fs::write(&file, text).unwrap();
+    let options = Options {
+        files: vec![file],
+        environment: Some([("HOME".into(), "/home/me".into())].into()),
+        ..Options::default()
+    };
+    let warnings = Warnings::default();
+    let loaded = load(&options, &warnings).unwrap();
+    let error = convert(loaded, &Existing::default(), &warnings).unwrap_err();
+    assert!(format!("{error:#}").contains("more than one letter"));
+}
+
+#[test]
 fn a_device_is_mounted() {
     let (project, _) = converted("services: {a: {image: a, devices: ['/dev/fuse:/dev/a:r']}}");
     assert_eq!(
