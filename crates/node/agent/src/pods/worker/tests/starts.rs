@@ -128,3 +128,19 @@ async fn recreated_sandbox_records_an_event() {
     assert_eq!(rig.phase(), "Running");
     assert_eq!(rig.count("create kontiki_POD"), 2);
 }
+
+#[tokio::test(start_paused = true)]
+async fn compose_container_is_ready_once_its_health_check_passes() {
+    let mut pod = one_container(json!({}));
+    let options = json!({"containers": {"main": {"healthCheck": {"command": ["x"]}}}});
+    pod["metadata"]["annotations"][kontiki_runtime::compose::POD_ANNOTATION] =
+        options.to_string().into();
+    let mut rig = Rig::new(pod).await;
+    rig.fake.set_exec_code(1);
+    rig.advance(SECOND).await;
+    assert_eq!(rig.phase(), "Running");
+    assert_eq!(rig.condition("Ready"), "False");
+    rig.fake.set_exec_code(0);
+    rig.advance(2 * SECOND).await;
+    assert_eq!(rig.condition("Ready"), "True");
+}
