@@ -228,6 +228,10 @@ pub struct Image {
     pub digests: Vec<String>,
     /// The image's `USER`.
     pub user: String,
+    /// The image's `HEALTHCHECK`.
+    pub health_check: crate::compose::HealthCheck,
+    /// The paths of the image's `VOLUME` instructions.
+    pub volumes: Vec<String>,
     pub size_bytes: u64,
 }
 
