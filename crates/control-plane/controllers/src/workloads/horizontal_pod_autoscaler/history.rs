@@ -35,7 +35,11 @@ impl History {
         }
     }
 
+    /// An autoscaler that has never found its target has nothing to remember, and gets no annotation.
     pub fn write(&self, object: &mut Value) {
+        if *self == Self::default() && object["metadata"]["annotations"][ANNOTATION].is_null() {
+            return;
+        }
         let text = serde_json::to_string(self).expect("numbers serialize");
         object["metadata"]["annotations"][ANNOTATION] = text.into();
     }
@@ -131,6 +135,8 @@ mod tests {
         let mut object = serde_json::json!({"metadata": {"name": "x"}, "spec": {
             "maxReplicas": 1, "scaleTargetRef": {"kind": "Deployment", "name": "x"},
         }});
+        History::default().write(&mut object);
+        assert_eq!(object["metadata"].get("annotations"), None);
         history.write(&mut object);
         let hpa: HorizontalPodAutoscaler = serde_json::from_value(object).unwrap();
         assert_eq!(History::load(&hpa).unwrap(), history);
