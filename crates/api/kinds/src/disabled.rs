@@ -94,7 +94,7 @@ pub(crate) fn drop_from_pod_status(pod: &mut Value) {
     }
 }
 
-/// A warning for each of these fields that is set below a JSON pointer.
+/// A warning for each of these fields that is set below a JSON pointer. Here, `*` also stands for the entries of a map.
 pub(crate) fn warnings(object: &Value, pointer: &str, routes: &[Route<'_>]) -> Vec<String> {
     let Some(start) = find(object, pointer) else {
         return Vec::new();
@@ -112,9 +112,11 @@ pub(crate) fn warnings(object: &Value, pointer: &str, routes: &[Route<'_>]) -> V
 fn is_set(value: &Value, route: Route<'_>) -> bool {
     match route {
         [] => !matches!(value, Value::Null | Value::Bool(false)),
-        ["*", rest @ ..] => value
-            .as_array()
-            .is_some_and(|items| items.iter().any(|item| is_set(item, rest))),
+        ["*", rest @ ..] => match value {
+            Value::Array(items) => items.iter().any(|item| is_set(item, rest)),
+            Value::Object(entries) => entries.values().any(|entry| is_set(entry, rest)),
+            _ => false,
+        },
         [name, rest @ ..] => is_set(&value[*name], rest),
     }
 }
@@ -169,8 +171,11 @@ mod tests {
     #[test]
     fn missing_beta_features_are_dropped_with_a_warning() {
         let slice = json!({"spec": {"devices": [{"name": "a", "bindsToNode": false}, {"name": "b", "allowMultipleAllocations": true}]}});
+        let with_policy =
+            json!({"spec": {"devices": [{"capacity": {"memory": {"requestPolicy": {}}}}]}});
+        assert_eq!(resource_slice::KIND.dropped_warnings(&with_policy).len(), 1);
         assert_eq!(
-            resource_slice::KIND.warnings(&slice, None),
+            resource_slice::KIND.dropped_warnings(&slice),
             [
                 "spec.devices[*].allowMultipleAllocations: dropped, because Kontiki does not support this beta feature"
             ]

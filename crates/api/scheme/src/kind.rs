@@ -12,7 +12,7 @@ use kontiki_apimachinery::{meta, pattern, schema};
 use kontiki_base::status::Status;
 use serde_json::{Value, json};
 
-use crate::admission::{AdmissionContext, Denied};
+use crate::admission::{AdmissionContext, Denied, ObjectReader};
 use crate::custom::CustomKind;
 
 mod built_in;
@@ -415,6 +415,16 @@ impl Kind {
         (errors, warnings)
     }
 
+    /// Validates a write against other objects, such as its namespace.
+    pub fn validate_in_cluster(
+        &self,
+        new: &Value,
+        old: Option<&Value>,
+        objects: &dyn ObjectReader,
+    ) -> Vec<FieldError> {
+        (self.hooks().validate_in_cluster)(new, old, objects)
+    }
+
     /// Validates a status update, including the metadata.
     pub fn validate_status(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = meta::validate_update(new, old);
@@ -450,6 +460,11 @@ impl Kind {
             Self::BuiltIn(kind) => (kind.hooks.warnings)(new, old),
             Self::Custom(_) => meta::finalizer_warnings(new, old),
         }
+    }
+
+    /// Warnings about the fields that `prepare_create` and `prepare_update` will drop.
+    pub fn dropped_warnings(&self, sent: &Value) -> Vec<String> {
+        (self.hooks().dropped_warnings)(sent)
     }
 
     pub fn row(&self, object: &Value, now_unix_ms: u64) -> Vec<Value> {

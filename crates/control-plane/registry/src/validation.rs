@@ -31,11 +31,12 @@ impl Registry {
         self.assign_name(&mut object);
         if let Some(warnings) = &mut warnings {
             warnings.extend(kind.warnings(&object, None));
+            warnings.extend(kind.dropped_warnings(&object));
         }
         // After naming, because the labels of a Job contain its name and uid.
         kind.prepare_create(&mut object);
         let claims = services::allocate(self, kind, None, &mut object)?;
-        let errors = match warnings {
+        let mut errors = match warnings {
             Some(warnings) => {
                 let (errors, more) = kind.validate_create(&object);
                 warnings.extend(more);
@@ -43,6 +44,7 @@ impl Registry {
             }
             None => kind.validate(&object, None),
         };
+        errors.extend(kind.validate_in_cluster(&object, None, self));
         self.accept(kind, object, claims, &errors)
     }
 
@@ -67,7 +69,8 @@ impl Registry {
                 claims = services::allocate(self, kind, Some(old), &mut new)?;
             }
         }
-        let errors = update_errors(kind, subresource, &new, old);
+        let mut errors = update_errors(kind, subresource, &new, old);
+        errors.extend(kind.validate_in_cluster(&new, Some(old), self));
         self.accept(kind, new, claims, &errors)
     }
 
@@ -101,6 +104,7 @@ impl Registry {
         {
             errors = update_errors(kind, Some(Subresource::Status), &new, old);
         }
+        errors.extend(kind.validate_in_cluster(&new, Some(old), self));
         self.accept(kind, new, claims, &errors)
     }
 

@@ -6,7 +6,7 @@ use kontiki_apimachinery::field_path::Errors;
 use kontiki_apimachinery::json::{child_mut, list, object_mut};
 use kontiki_apimachinery::meta::{Meta, StatusMetadata};
 use kontiki_base::resources::NAMESPACES;
-use kontiki_scheme::admission::{AdmissionContext, Denied};
+use kontiki_scheme::admission::ObjectReader;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource};
 use serde_json::Value;
 
@@ -35,7 +35,6 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
                 claim::default(spec);
             }
         },
-        admit,
         prepare_create: drop_disabled,
         prepare_update: |new, _| drop_disabled(new),
         prepare_status: |new, _| {
@@ -44,8 +43,9 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
             }
         },
         validate,
+        validate_in_cluster,
         validate_status,
-        warnings: |new, _| claim::warnings(new, "/spec"),
+        dropped_warnings: |new| claim::warnings(new, "/spec"),
         row,
         ..Hooks::NONE
     },
@@ -60,50 +60,54 @@ fn drop_disabled(object: &mut Value) {
 
 /// Admin access is checked when it is requested and when it is allocated. Other updates pass, so that a claim can still be
 /// released after its namespace has lost the label.
-fn admit(
-    new: &mut Value,
+fn validate_in_cluster(
+    new: &Value,
     old: Option<&Value>,
-    admission: &AdmissionContext<'_>,
-) -> Result<(), Denied> {
-    let is_allocated = |claim: &Value| {
+    objects: &dyn ObjectReader,
+) -> Vec<FieldError> {
+    let allocated = |claim: &Value| {
         let results = list(claim, "/status/allocation/devices/results");
-        results.iter().any(|result| result["adminAccess"] == true)
+        let idx = results.iter().position(|it| it["adminAccess"] == true)?;
+        Some(format!(
+            "status.allocation.devices.results[{idx}].adminAccess"
+        ))
     };
-    let gains_access = match old {
-        None => requests_admin_access(&new["spec"]),
-        Some(old) => is_allocated(new) && !is_allocated(old),
+    let field = match old {
+        None => requested_admin_access(&new["spec"]),
+        Some(old) => allocated(new).filter(|_| allocated(old).is_none()),
     };
-    if !gains_access {
-        return Ok(());
-    }
-    admit_admin_access(Meta::new(new).namespace(), admission)
+    validate_admin_access(field, new, objects)
 }
 
-pub(crate) fn requests_admin_access(spec: &Value) -> bool {
+/// The path of the first request for admin access in the spec of a claim, as upstream reports it.
+pub(crate) fn requested_admin_access(spec: &Value) -> Option<String> {
     let requests = list(spec, "/devices/requests");
-    requests
-        .iter()
-        .any(|request| request["exactly"]["adminAccess"] == true)
+    let idx = (requests.iter()).position(|request| request["exactly"]["adminAccess"] == true)?;
+    Some(format!("spec.devices.requests[{idx}].adminAccess"))
 }
 
-/// Denies admin access to devices unless the namespace has the label that allows it.
-pub(crate) fn admit_admin_access(
-    namespace: &str,
-    admission: &AdmissionContext<'_>,
-) -> Result<(), Denied> {
-    let namespace = admission.objects.get(NAMESPACES, "", namespace);
+/// Forbids a `field` that gains admin access to devices, unless the object's namespace has the label that allows it.
+pub(crate) fn validate_admin_access(
+    field: Option<String>,
+    object: &Value,
+    objects: &dyn ObjectReader,
+) -> Vec<FieldError> {
+    let Some(field) = field else {
+        return Vec::new();
+    };
+    let namespace = objects.get(NAMESPACES, "", Meta::new(object).namespace());
     let is_allowed = namespace.is_some_and(|namespace| {
         Meta::new(&namespace)
             .labels()
             .any(|label| label == (ADMIN_LABEL, "true"))
     });
     if is_allowed {
-        Ok(())
-    } else {
-        Err(Denied(format!(
-            "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
-        )))
+        return Vec::new();
     }
+    let detail = format!(
+        "admin access to devices requires the `{ADMIN_LABEL}: true` label on the containing namespace"
+    );
+    vec![FieldError::forbidden(field, detail)]
 }
 
 fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
@@ -256,14 +260,13 @@ mod tests {
     fn admin_access_needs_a_labelled_namespace() {
         let namespace = |labels: Value| json!({"metadata": {"name": "ops", "labels": labels}});
         let request = json!({"name": "all", "exactly": {"adminAccess": true}});
-        let mut claim =
+        let claim =
             json!({"metadata": {"namespace": "ops"}, "spec": {"devices": {"requests": [request]}}});
         for (labels, is_allowed) in [(json!({}), false), (json!({ADMIN_LABEL: "true"}), true)] {
             let objects = FakeObjects::new(vec![("namespaces", vec![namespace(labels)])]);
-            let admitted = admit(&mut claim, None, &objects.admission());
-            assert_eq!(admitted.is_ok(), is_allowed);
-            let old = claim.clone();
-            assert!(admit(&mut claim, Some(&old), &objects.admission()).is_ok());
+            let errors = validate_in_cluster(&claim, None, &objects);
+            assert_eq!(errors.is_empty(), is_allowed);
+            assert_eq!(validate_in_cluster(&claim, Some(&claim), &objects), []);
         }
     }
 }

@@ -4,11 +4,10 @@ use k8s_openapi::api::resource::v1::{ResourceClaimTemplate, ResourceClaimTemplat
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Errors;
 use kontiki_apimachinery::json::{Fields, child_mut, object_mut};
-use kontiki_apimachinery::meta::Meta;
 use kontiki_scheme::kind::{BuiltIn, Hooks, Kind};
 use serde_json::Value;
 
-use super::resource_claim::{admit_admin_access, requests_admin_access};
+use super::resource_claim::{requested_admin_access, validate_admin_access};
 use crate::resource::common::claim;
 use crate::validation::{SPEC, decode_new, validate_immutable, validate_template_metadata};
 
@@ -17,16 +16,14 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     returns_deleted: true,
     hooks: Hooks {
         default: |template| with_claim(template, claim::default),
-        admit: |new, old, admission| {
-            if old.is_some() || !requests_admin_access(&new["spec"]["spec"]) {
-                return Ok(());
-            }
-            admit_admin_access(Meta::new(new).namespace(), admission)
-        },
         prepare_create: |template| with_claim(template, claim::drop_disabled),
         prepare_update: |new, _| with_claim(new, claim::drop_disabled),
         validate,
-        warnings: |new, _| claim::warnings(new, "/spec/spec"),
+        validate_in_cluster: |new, old, objects| {
+            let field = requested_admin_access(&new["spec"]["spec"]);
+            validate_admin_access(field.filter(|_| old.is_none()), new, objects)
+        },
+        dropped_warnings: |new| claim::warnings(new, "/spec/spec"),
         ..Hooks::NONE
     },
     ..BuiltIn::new::<ResourceClaimTemplate>()
@@ -43,7 +40,9 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let mut errors = Errors::default();
     if let Some(old) = old {
         validate_immutable(&mut errors, SPEC, &new["spec"], &old["spec"]);
-        return errors.0;
+        if errors.0.is_empty() {
+            return errors.0;
+        }
     }
     let Some(spec) = decode_new::<ResourceClaimTemplateSpec>(&mut errors, new, old, "/spec") else {
         return errors.0;

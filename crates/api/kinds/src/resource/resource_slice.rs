@@ -6,8 +6,8 @@ use k8s_openapi::api::resource::v1::{ResourceSlice, ResourceSliceSpec};
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, OrEmpty, to_value};
 use kontiki_apimachinery::json::{child_mut, items_mut, object_mut, text};
-use kontiki_apimachinery::names;
 use kontiki_apimachinery::names::validate_csi_driver_name;
+use kontiki_apimachinery::{meta, names};
 use kontiki_scheme::admission::{AdmissionContext, Denied};
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind};
 use serde_json::Value;
@@ -27,9 +27,14 @@ const BETA_FIELDS: &[&[&str]] = &[
     &["sharedCounters"],
     &["perDeviceNodeSelection"],
     &["devices", "*", "consumesCounters"],
+    &["devices", "*", "nodeName"],
+    &["devices", "*", "nodeSelector"],
+    &["devices", "*", "allNodes"],
+    &["devices", "*", "capacity", "*", "requestPolicy"],
     &["devices", "*", "allowMultipleAllocations"],
     &["devices", "*", "bindsToNode"],
     &["devices", "*", "bindingConditions"],
+    &["devices", "*", "bindingFailureConditions"],
 ];
 
 pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
@@ -54,9 +59,13 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
     hooks: Hooks {
         admit: set_times_added,
         prepare_create: drop_disabled,
-        prepare_update: |new, _| drop_disabled(new),
+        prepare_update: |new, old| {
+            // As upstream, the generation counts what the driver has sent, including the fields that are dropped.
+            meta::update_generation(new, old);
+            drop_disabled(new);
+        },
         validate,
-        warnings: |new, _| disabled::warnings(new, "/spec", BETA_FIELDS),
+        dropped_warnings: |new| disabled::warnings(new, "/spec", BETA_FIELDS),
         row,
         fields: |slice| {
             vec![
@@ -204,6 +213,16 @@ mod tests {
                 "capacity": {"memory": {"value": "40Gi"}},
             }],
         }})
+    }
+
+    #[test]
+    fn dropped_field_counts_for_the_generation() {
+        let old = created(&KIND, &slice());
+        let mut new = old.clone();
+        new["spec"]["devices"][0]["allNodes"] = true.into();
+        KIND.prepare_update(&mut new, &old);
+        assert_eq!(new["spec"], old["spec"]);
+        assert_eq!(new["metadata"]["generation"], 2);
     }
 
     #[test]

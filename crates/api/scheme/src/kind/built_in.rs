@@ -14,7 +14,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::{Column, Conversion, Kind, Review, Subresource};
-use crate::admission::{AdmissionContext, Denied};
+use crate::admission::{AdmissionContext, Denied, ObjectReader};
 
 /// An admission hook: `(new, old, context)`.
 pub type Admit = fn(&mut Value, Option<&Value>, &AdmissionContext<'_>) -> Result<(), Denied>;
@@ -45,6 +45,8 @@ pub struct Hooks {
     pub validate: fn(&Value, Option<&Value>) -> Vec<FieldError>,
     /// Replaces `validate` for new objects and also returns warnings, for kinds where one expensive pass produces both.
     pub validate_create: Option<fn(&Value) -> ErrorsAndWarnings>,
+    /// Validates a create or an update, also of the status, against other objects: `(new, old, objects)`.
+    pub validate_in_cluster: fn(&Value, Option<&Value>, &dyn ObjectReader) -> Vec<FieldError>,
     /// Validates a status update, except for metadata: `(new, old)`.
     pub validate_status: fn(&Value, &Value) -> Vec<FieldError>,
     /// Validates an approval, except for metadata: `(new, old)`.
@@ -53,6 +55,8 @@ pub struct Hooks {
     pub validate_subresource: fn(Subresource, &Value, &Value) -> Vec<FieldError>,
     /// Warnings for the client: `(new, old)`. For a create, this runs before `prepare_create`.
     pub warnings: fn(&Value, Option<&Value>) -> Vec<String>,
+    /// Warnings about the fields that `prepare_create` and `prepare_update` will drop from an object.
+    pub dropped_warnings: fn(&Value) -> Vec<String>,
     /// Removes confidential values of the object from validation errors, which end up in audit logs.
     pub redact_errors: for<'a> fn(&Value, &'a [FieldError]) -> Cow<'a, [FieldError]>,
     /// Table cells, one for each of the kind's columns that has no `cell`: `(object, now in unix ms)`.
@@ -75,10 +79,12 @@ impl Hooks {
         prepare_delete: |_, _| (),
         validate: |_, _| Vec::new(),
         validate_create: None,
+        validate_in_cluster: |_, _, _| Vec::new(),
         validate_status: |_, _| Vec::new(),
         validate_approval: |_, _| Vec::new(),
         validate_subresource: |_, _, _| Vec::new(),
         warnings: |_, _| Vec::new(),
+        dropped_warnings: |_| Vec::new(),
         redact_errors: |_, errors| Cow::Borrowed(errors),
         row: |_, _| Vec::new(),
         fields: |_| Vec::new(),

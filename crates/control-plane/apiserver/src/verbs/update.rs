@@ -179,6 +179,9 @@ impl ApiServer {
         request.mutate(&mut new, &mut effects).await?;
         recheck(kind, &mut new)?;
         self.authorize_content(context, target, Operation::Update(old, &new))?;
+        if target.subresource.is_none() {
+            warnings.extend(kind.dropped_warnings(&new));
+        }
         let validated = self
             .registry()
             .validate_update(kind, target.subresource, new, old)?;
