@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use schemars::generate::{SchemaGenerator, SchemaSettings};
 use serde_json::{Map, Value};
 
-use super::rules::{ListRule, Rule, is_atomic, key_default, rule};
+use super::rules::{ListRule, Rule, is_atomic, keeps_empty, key_default, rule};
 use super::{Completion, Field, Key, List, ListKind, Object, Recursive, Schema, written};
 use crate::protobuf;
 
@@ -146,7 +146,7 @@ impl Compiler<'_> {
             let compiled = Field {
                 schema,
                 required: is_required(field),
-                keeps_zero: is_required(field) || !is_omitted,
+                keeps_zero: is_required(field) || !is_omitted || keeps_empty(name, field),
                 by_value: always_written.is_some(),
                 retain_keys: rule.retain_keys,
                 atomic: rule.atomic,

@@ -253,6 +253,20 @@ pub(super) fn was_required(definition: &str, field: &str) -> bool {
     (definition, field) == ("io.k8s.api.discovery.v1.EndpointSlice", "endpoints")
 }
 
+/// Whether upstream's validation or admission tells an empty list or map in this field from an absent one, although Go's JSON
+/// omits it. The field's kind must reject the empty value, or remove it.
+pub(super) fn keeps_empty(name: &str, field: &str) -> bool {
+    matches!(
+        (name, field),
+        ("HPAScalingRules", "policies")
+            | ("PodSpec", "overhead")
+            | (
+                "JSONSchemaProps",
+                "definitions" | "dependencies" | "patternProperties"
+            )
+    )
+}
+
 /// The rule of a field of a definition such as `io.k8s.api.core.v1.PodSpec`.
 pub fn rule(definition: &str, field: &str) -> Rule {
     let Some((package, name)) = definition.rsplit_once('.') else {

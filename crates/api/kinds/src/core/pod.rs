@@ -63,6 +63,7 @@ pub static KIND: Kind = Kind::BuiltIn(&BuiltIn {
         default: strategy::default,
         admit,
         prepare_create: strategy::prepare_create,
+        prepare_update: strategy::prepare_update,
         prepare_status: strategy::prepare_status,
         prepare_subresource: prepare_part,
         validate,

@@ -4,7 +4,7 @@
 
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions::v1::CustomResourceDefinition;
 use kontiki_apimachinery::field_error::FieldError;
-use kontiki_apimachinery::json::list;
+use kontiki_apimachinery::json::{child_mut, items_mut, list};
 use kontiki_apimachinery::meta::{AGE_DESCRIPTION, Meta, StatusMetadata, object_mut};
 use kontiki_scheme::custom::naming;
 use kontiki_scheme::kind::{BuiltIn, Column, Hooks, Kind, Subresource, copy_field};
@@ -77,6 +77,14 @@ fn default(object: &mut Value) {
         }
     }
     let spec = object_mut(&mut object["spec"]);
+    for version in items_mut(spec, "versions") {
+        let subresources = version.get("subresources");
+        let has_status = subresources.is_some_and(|all| all["status"].is_object());
+        let root = child_mut(version, "schema").and_then(|it| it.get_mut("openAPIV3Schema"));
+        if let Some(root) = root {
+            schema::drop_empty_keywords(root, has_status);
+        }
+    }
     let conversion = spec
         .entry("conversion")
         .or_insert_with(|| json!({"strategy": "None"}));

@@ -38,7 +38,16 @@ pub fn pod_spec(spec: &mut Fields) {
 
 pub fn template(template: &mut Fields) {
     ensure_object(template, "metadata");
-    pod_spec(ensure_object(template, "spec"));
+    let spec = ensure_object(template, "spec");
+    drop_empty_overhead(spec);
+    pod_spec(spec);
+}
+
+/// An empty `overhead` only matters to the admission of a new pod, and is never stored.
+pub fn drop_empty_overhead(spec: &mut Fields) {
+    if child_mut(spec, "overhead").is_some_and(|overhead| overhead.is_empty()) {
+        spec.remove("overhead");
+    }
 }
 
 /// Sets the defaults of a workload's `spec.template`.

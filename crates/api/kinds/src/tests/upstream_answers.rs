@@ -281,15 +281,44 @@ fn other_kinds() {
 #[rustfmt::skip]
 fn admin_access_is_checked_when_it_is_requested_or_allocated() {
     let objects = FakeObjects::new(Vec::new());
-    let is_admitted = |new: &Value, old| {
-        kind("resourceclaims.resource.k8s.io").admit(&mut new.clone(), old, &objects.admission()).is_ok()
-    };
+    let claims = kind("resourceclaims.resource.k8s.io");
+    let errors = |new: &Value, old: Option<&Value>| causes(&claims.validate_in_cluster(new, old, &objects));
     let claim = json!({"spec": {"devices": {"requests": [{"exactly": {"adminAccess": true}}]}}});
     let allocated = with(&claim, "/status/allocation/devices/results", &json!([{"adminAccess": true}]));
-    assert!(!is_admitted(&claim, None));
-    assert!(!is_admitted(&allocated, Some(&claim)));
-    assert!(is_admitted(&allocated, Some(&allocated)));
-    assert!(is_admitted(&claim, Some(&allocated)));
+    assert_eq!(errors(&claim, None), "spec.devices.requests[0].adminAccess Forbidden");
+    assert_eq!(errors(&allocated, Some(&claim)), "status.allocation.devices.results[0].adminAccess Forbidden");
+    assert_eq!(errors(&allocated, Some(&allocated)), "");
+    assert_eq!(errors(&claim, Some(&allocated)), "");
+}
+
+#[test]
+#[rustfmt::skip]
+fn changed_claim_template_is_validated_again() {
+    let template = json!({"spec": {"spec": {"devices": {"requests": [{"name": "a", "exactly": {"deviceClassName": "b"}}]}}}});
+    updates("resourceclaimtemplates.resource.k8s.io", &template, &[
+        ("/spec/spec/devices/requests/0/exactly/count", json!(-1), "spec Invalid, spec.spec.devices.requests[0].exactly.count Invalid"),
+    ]);
+}
+
+#[test]
+#[rustfmt::skip]
+fn empty_values_that_differ_from_absent_ones() {
+    let decoded = |resource: &str, mut sent: Value| {
+        kind(resource).prune(&mut sent).unwrap();
+        created(kind(resource), &sent)
+    };
+    let autoscalers = "horizontalpodautoscalers.autoscaling";
+    let autoscaler = decoded(autoscalers, json!({"spec": {
+        "maxReplicas": 2, "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "a"},
+        "behavior": {"scaleDown": {"policies": []}},
+    }}));
+    assert_eq!(causes(&kind(autoscalers).validate(&autoscaler, None)), "spec.behavior.scaleDown.policies Required");
+    let template = decoded("podtemplates", json!({"template": {"spec": {"overhead": {}}}}));
+    assert_eq!(template.pointer("/template/spec/overhead"), None);
+    let old = decoded("pods", json!({"spec": {"containers": [{"name": "a", "image": "b"}]}}));
+    let mut new = with(&old, "/spec/overhead", &json!({}));
+    kind("pods").prepare_update(&mut new, &old);
+    assert_eq!(new, old);
 }
 
 #[test]

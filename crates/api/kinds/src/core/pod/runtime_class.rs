@@ -53,6 +53,9 @@ fn apply_overhead(spec: &mut Fields, class: Option<&RuntimeClass>) -> Result<(),
         .get("overhead")
         .filter(|specified| !specified.is_null());
     let fixed = class.and_then(|class| class.overhead.as_ref());
+    // As upstream, an empty overhead takes that of the class, but is refused if there is none.
+    let is_empty = |specified: &Value| specified.as_object().is_some_and(Fields::is_empty);
+    let specified = specified.filter(|specified| fixed.is_none() || !is_empty(specified));
     match (specified, fixed) {
         (None, None) => {}
         (None, Some(fixed)) => {
@@ -178,6 +181,8 @@ mod tests {
              "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"),
             (json!({}), json!({"overhead": {"cpu": "1"}}),
              "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"),
+            (json!({}), json!({"overhead": {}}),
+             "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"),
             (overhead.clone(), json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "1"}}),
              "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead"),
             (selector, json!({"runtimeClassName": "gvisor", "nodeSelector": {"a": "c"}}),
@@ -185,6 +190,8 @@ mod tests {
         ] {
             assert_eq!(admitted(class, spec), Err(Denied(message.to_owned())));
         }
+        let filled = admitted(overhead.clone(), json!({"runtimeClassName": "gvisor", "overhead": {}}));
+        assert_eq!(filled.unwrap()["overhead"], json!({"cpu": "100m"}));
         let same = json!({"runtimeClassName": "gvisor", "overhead": {"cpu": "0.1"}});
         assert!(admitted(overhead, same).is_ok());
     }

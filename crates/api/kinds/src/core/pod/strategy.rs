@@ -42,6 +42,7 @@ pub fn default(pod: &mut Value) {
 pub fn prepare_create(pod: &mut Value) {
     annotations::copy_app_armor_to_fields(pod);
     let spec = ensure_object(object_mut(pod), "spec");
+    defaults::drop_empty_overhead(spec);
     admission::add_default_tolerations(spec);
     if spec.contains_key("topologySpreadConstraints") || spec.contains_key("affinity") {
         let labels = find(pod, "/metadata/labels").cloned().unwrap_or_default();
@@ -61,6 +62,10 @@ pub fn prepare_create(pod: &mut Value) {
         }]);
     }
     object_mut(pod).insert("status".to_owned(), status);
+}
+
+pub fn prepare_update(new: &mut Value, _: &Value) {
+    defaults::drop_empty_overhead(ensure_object(object_mut(new), "spec"));
 }
 
 /// Keeps the QoS class if a status update omits it, and syncs `podIP` with `podIPs`.

@@ -2,6 +2,7 @@
 //! rules are only checked in a schema that is otherwise sound.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
+use kontiki_apimachinery::json::child_mut;
 use kontiki_scheme::custom::structural::Structural;
 use kontiki_scheme::custom::{rules, structural_validation};
 use serde_json::Value;
@@ -22,6 +23,8 @@ const UNSUPPORTED: [&str; 7] = [
     "$ref",
     "$schema",
 ];
+/// Unsupported keywords that may be empty, except at the root of a version with the status subresource.
+const MAY_BE_EMPTY: [&str; 2] = ["definitions", "patternProperties"];
 /// The fields of a resource that have a schema of their own.
 pub(super) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// The keywords that the root may have if the status subresource is enabled, by their names in Go. Others would also constrain
@@ -65,6 +68,29 @@ pub(super) fn validate(
     errors.extend(walk.rule_errors);
     errors.extend(walk.costs.finish(path));
     errors
+}
+
+/// Removes the empty keywords that are valid from a schema and all schemas in it, because Go's JSON omits them.
+pub(super) fn drop_empty_keywords(schema: &mut Value, is_root_with_status: bool) {
+    let Some(keywords) = schema.as_object_mut() else {
+        return;
+    };
+    for keyword in MAY_BE_EMPTY.into_iter().filter(|_| !is_root_with_status) {
+        if child_mut(keywords, keyword).is_some_and(|entries| entries.is_empty()) {
+            keywords.remove(keyword);
+        }
+    }
+    let drop_inside = |child: &mut Value| drop_empty_keywords(child, false);
+    for (keyword, value) in keywords {
+        match (keyword.as_str(), value) {
+            ("items" | "additionalProperties" | "not", child) => drop_inside(child),
+            ("allOf" | "anyOf" | "oneOf", Value::Array(all)) => {
+                all.iter_mut().for_each(drop_inside)
+            }
+            ("properties", Value::Object(all)) => all.values_mut().for_each(drop_inside),
+            _ => {}
+        }
+    }
 }
 
 /// Whether `has` is true for a schema or any schema in it. Parents are visited before their children.
@@ -117,7 +143,8 @@ fn validate_root_with_status(path: &str, schema: &Value) -> Option<FieldError> {
         allowed.any(|allowed| allowed.eq_ignore_ascii_case(&name))
     };
     let mut keywords = schema.as_object()?.keys();
-    let keyword = keywords.find(|keyword| is_set(schema, keyword) && !is_allowed(keyword))?;
+    let is_present = |keyword: &str| is_set(schema, keyword) || MAY_BE_EMPTY.contains(&keyword);
+    let keyword = keywords.find(|keyword| is_present(keyword) && !is_allowed(keyword))?;
     let detail = format!(
         "only {ALLOWED_AT_ROOT} fields are allowed at the root of the schema if the status subresource is enabled"
     );

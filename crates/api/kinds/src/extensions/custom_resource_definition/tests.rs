@@ -218,3 +218,24 @@ fn row_shows_scope_and_versions() {
         ]
     );
 }
+
+#[test]
+fn empty_unsupported_keywords_are_refused_or_dropped_as_upstream() {
+    const ROOT: &str = "/spec/versions/0/schema/openAPIV3Schema";
+    for (parent, keyword, has_status, is_valid) in [
+        ("", "definitions", false, true),
+        ("", "definitions", true, false),
+        ("/properties/spec", "patternProperties", true, true),
+        ("/properties/spec", "dependencies", false, false),
+    ] {
+        let pointer = format!("{ROOT}{parent}/{keyword}");
+        let mut sent = crate::testing::with(&definition(), &pointer, &json!({}));
+        if has_status {
+            sent["spec"]["versions"][0]["subresources"]["status"] = json!({});
+        }
+        KIND.prune(&mut sent).unwrap();
+        let new = created(&KIND, &sent);
+        assert_eq!(KIND.validate(&new, None).is_empty(), is_valid, "{pointer}");
+        assert_eq!(new.pointer(&pointer).is_none(), is_valid, "{pointer}");
+    }
+}
