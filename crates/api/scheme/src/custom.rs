@@ -143,14 +143,31 @@ impl CustomKind {
 
     /// Validates everything except the object's metadata.
     pub(crate) fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<FieldError> {
-        let mut errors = validate_value(&self.structural, new, old, &mut { MAX_STEPS });
+        self.validate_after(Vec::new(), new, old)
+    }
+
+    /// Like `validate`, after the `errors` of the metadata, which can also keep the rules from being evaluated.
+    pub(crate) fn validate_after(
+        &self,
+        mut errors: Vec<FieldError>,
+        new: &Value,
+        old: Option<&Value>,
+    ) -> Vec<FieldError> {
+        errors.extend(validate_value(&self.structural, new, old, &mut {
+            MAX_STEPS
+        }));
         if let Some(scale) = &self.scale {
             // An object that is stored with such an error can still be changed elsewhere.
             let stored = old.map(|old| scale.validate(old)).unwrap_or_default();
             let found = scale.validate(new).into_iter();
             errors.extend(found.filter(|error| !stored.contains(error)));
         }
-        errors.extend(embedded::validate(&self.structural, new));
+        let mut found = embedded::validate(&self.structural, new);
+        if let Some(old) = old.filter(|_| !found.is_empty()) {
+            let stored = embedded::validate(&self.structural, old);
+            found.retain(|error| !stored.contains(error));
+        }
+        errors.extend(found);
         let had_no_duplicates = |old: &Value| lists::validate(&self.structural, old).is_empty();
         if old.is_none_or(had_no_duplicates) {
             errors.extend(lists::validate(&self.structural, new));

@@ -399,7 +399,7 @@ impl Kind {
                     errors.extend(kind_errors);
                 }
             }
-            Self::Custom(kind) => errors.extend(kind.validate(new, old)),
+            Self::Custom(kind) => return kind.validate_after(errors, new, old),
         }
         errors
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::Path;
-use kontiki_apimachinery::meta::{Meta, validate_annotations, validate_labels};
+use kontiki_apimachinery::meta::{self, Meta};
 use kontiki_apimachinery::names;
 use kontiki_apimachinery::schema::{self, Error, Object, Schema};
 use serde_json::{Value, json};
@@ -98,7 +98,7 @@ fn walk(
     Ok(())
 }
 
-/// Validates `apiVersion`, `kind`, labels and annotations of embedded resources.
+/// Validates `apiVersion`, `kind` and the metadata of embedded resources.
 pub fn validate(schema: &Structural, object: &Value) -> Vec<FieldError> {
     if !schema.any(&|schema| schema.is_embedded) {
         return Vec::new();
@@ -140,14 +140,35 @@ fn resource_errors(resource: &Value, path: &str) -> Vec<FieldError> {
             }
         }
     }
-    let meta = Meta::new(resource);
-    errors.extend(validate_labels(
-        meta.labels(),
-        &format!("{path}.metadata.labels"),
-    ));
-    errors.extend(validate_annotations(
-        meta.annotations(),
-        &format!("{path}.metadata.annotations"),
-    ));
+    let mut named = json!({"metadata": resource["metadata"]});
+    if Meta::new(resource).name().is_empty() {
+        // An embedded resource needs no name.
+        meta::metadata_mut(&mut named).insert("name".to_owned(), "unnamed".into());
+    }
+    let has_namespace = !Meta::new(resource).namespace().is_empty();
+    for mut error in meta::validate(&named, has_namespace, names::path_segment) {
+        error.field = format!("{path}.{}", error.field);
+        errors.push(error);
+    }
     errors
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_of_an_embedded_resource_is_validated() {
+        for (metadata, fields) in [
+            (Value::Null, &[][..]),
+            (json!({"name": "Any Name"}), &[]),
+            (json!({"name": "a/b"}), &["spec.metadata.name"]),
+            (json!({"namespace": "A"}), &["spec.metadata.namespace"]),
+        ] {
+            let resource = json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata});
+            let errors = resource_errors(&resource, "spec");
+            let found: Vec<&str> = errors.iter().map(|error| &*error.field).collect();
+            assert_eq!(found, fields);
+        }
+    }
 }

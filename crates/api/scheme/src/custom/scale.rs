@@ -84,6 +84,14 @@ impl ScalePaths {
     pub(crate) fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for path in [&self.spec, &self.status] {
+            let parent = path.rsplit_once('.').and_then(|(it, _)| lookup(object, it));
+            if parent.is_some_and(|parent| !parent.is_object() && !parent.is_null()) {
+                errors.push(FieldError::invalid(
+                    &**path,
+                    0,
+                    "should be inside an object",
+                ));
+            }
             let Some(value) = lookup(object, path).filter(|value| !value.is_null()) else {
                 continue;
             };
@@ -137,6 +145,7 @@ mod tests {
             paths.validate(&object)[0].to_string(),
             ".spec.size: Invalid value: -1: should be a non-negative integer"
         );
+        assert_eq!(paths.validate(&json!({"spec": []}))[0].field, ".spec.size");
         let none = paths.to_scale(&json!({"spec": {}})).unwrap_err();
         assert_eq!(
             none.to_string(),
