@@ -2,7 +2,9 @@
 
 use kontiki_base::resources::ResourceId;
 use kontiki_scheme::kind::{Kind, Subresource};
-use kontiki_scheme::managed_fields::{FieldManager, equal_ignoring_timestamps};
+use kontiki_scheme::managed_fields::{
+    FieldManager, Shape, duplicate_keys, equal_ignoring_timestamps,
+};
 use serde_json::{Value, json};
 
 use crate::built_in::{by_path, by_resource};
@@ -353,4 +355,27 @@ fn apply_in_another_version_removes_omitted_fields() {
         json!({"f:maxReplicas": {}})
     );
     assert_ne!(applied["spec"]["minReplicas"], 4);
+}
+
+#[test]
+fn applied_zero_value_gives_a_new_manager_its_time() {
+    let live = replica_set();
+    for (spec, time) in [
+        (json!({"replicas": 2}), ""),
+        (json!({"replicas": 2, "minReadySeconds": 0}), "t2"),
+    ] {
+        let config = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "spec": spec});
+        let applied = writer("replicasets.apps", "jane", "t2").apply(Some(&live), &config, false);
+        assert!(managers(&applied.unwrap()).contains(&("jane", "", time)));
+    }
+}
+
+#[test]
+fn duplicates_are_found_inside_an_atomic_list() {
+    let shape = Shape::new(kind("flowschemas.flowcontrol.apiserver.k8s.io").schema());
+    let config = json!({"spec": {"rules": [{"resourceRules": [{"resources": ["pods", "pods"]}]}]}});
+    assert_eq!(
+        duplicate_keys(shape, &config),
+        [r#".spec.rules[0].resourceRules[0].resources: duplicate entries for key [="pods"]"#]
+    );
 }

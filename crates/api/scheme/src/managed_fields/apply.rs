@@ -77,6 +77,7 @@ impl FieldManager<'_> {
             Some(last) if !last.fields.is_empty() => self.prune(merged, &managers, last),
             _ => merged,
         };
+        let is_spelled_as_stored = *live == new;
         // An applied zero value has reset its field by now. It stays owned, but is dropped like any other zero value.
         self.kind.prune(&mut new).map_err(Status::internal)?;
         let mut changes: BTreeMap<String, Option<Comparison>> = BTreeMap::new();
@@ -124,7 +125,8 @@ impl FieldManager<'_> {
             own.fields.remove_all(system_metadata());
             if own.fields.is_empty() {
                 managers.remove(&key);
-            } else if *live == new {
+            } else if *live == new && (is_spelled_as_stored || last.is_some()) {
+                // Upstream takes an applied zero value for a change, which only shows in the time of a new manager.
                 own.time = last.and_then(|last| last.time);
             }
         }

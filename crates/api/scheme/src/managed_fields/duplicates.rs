@@ -13,14 +13,18 @@ const MAX_REPORTED: usize = 20;
 /// One message for each duplicate, prefixed with the path of its list.
 pub fn duplicate_keys(shape: Shape<'_>, value: &Value) -> Vec<String> {
     let mut messages = Vec::new();
-    if shape.is_leaf_for(value) {
-        return messages;
-    }
     match value {
         Value::Object(fields) => {
             for (name, field) in fields {
                 let child_messages = duplicate_keys(shape.field(name), field);
                 add(&mut messages, child_messages, || format!(".{name}"));
+            }
+        }
+        // Upstream also looks inside a list that is owned as a whole.
+        Value::Array(items) if shape.is_leaf_for(value) => {
+            for (idx, item) in items.iter().enumerate() {
+                let child_messages = duplicate_keys(shape.item(), item);
+                add(&mut messages, child_messages, || format!("[{idx}]"));
             }
         }
         Value::Array(items) => {
