@@ -119,6 +119,11 @@ fn merge_field(
             let merged = merge_items(field, std::mem::take(current), patch, repeats)?;
             *current = order::normalize(merged, &patch_order, &before, field.patch_merge_key());
         }
+        // A list or a selector that is replaced as a whole is taken as it is. A null in one of its maps becomes a zero value.
+        (Some(current @ Value::Array(_)), value @ Value::Array(_))
+        | (Some(current @ Value::Object(_)), value @ Value::Object(_)) => {
+            *current = stripped(value, true);
+        }
         (_, value) => {
             original.insert(name, without_directives(value));
         }
@@ -248,21 +253,25 @@ fn key_of(item: &Value, merge_key: &str) -> Result<Value, Status> {
 
 /// Removes nulls and directives from a new value, where they have nothing to act on.
 fn without_directives(value: Value) -> Value {
+    stripped(value, false)
+}
+
+fn stripped(value: Value, keeps_nulls: bool) -> Value {
     match value {
         Value::Object(fields) => {
             let is_plain = |(name, value): &(String, Value)| {
-                !value.is_null() && (!name.starts_with('$') || !is_directive(name))
+                (keeps_nulls || !value.is_null()) && (!name.starts_with('$') || !is_directive(name))
             };
             let fields = fields.into_iter().filter(is_plain);
             Value::Object(
                 fields
-                    .map(|(name, value)| (name, without_directives(value)))
+                    .map(|(name, value)| (name, stripped(value, keeps_nulls)))
                     .collect(),
             )
         }
         Value::Array(items) => {
             let items = items.into_iter().filter(|item| item.get(PATCH).is_none());
-            Value::Array(items.map(without_directives).collect())
+            Value::Array(items.map(|item| stripped(item, keeps_nulls)).collect())
         }
         scalar => scalar,
     }

@@ -17,7 +17,7 @@ use crate::request::decode::{
 use crate::request::{Context, PatchType, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 use crate::verbs::modify::Change;
-use crate::verbs::update::deduplicated;
+use crate::verbs::update::{deduplicated, unconditional};
 use crate::verbs::write::{field_manager, write_response};
 use crate::versions;
 
@@ -69,6 +69,10 @@ impl ApiServer {
                 let mut warnings = Vec::new();
                 let new =
                     self.decode_patched(target, new, &patch_errors, options, &mut warnings)?;
+                let has_lost_revision = Meta::new(&new).resource_version().is_empty();
+                if has_lost_revision && !target.kind.unconditional_update() {
+                    return Err(unconditional(&target.kind, &target.name));
+                }
                 Ok(Change {
                     writer: Some(self.writer(target, &manager, &now)),
                     has_revision: has_resource_version(patch, &body.value),

@@ -93,6 +93,11 @@ impl ApiServer {
                     });
                 }
             }
+            // A patch that leaves a value of the wrong type is invalid, whereas such a body of a PUT is a bad request.
+            if let Err(error) = kontiki_scheme::scale::check(&mut scale.clone()) {
+                let error = FieldError::invalid("patch", scale.to_string(), error.0);
+                return Err(invalid_status("", "", "", &[error]));
+            }
             let warnings = decode_scale(target, &mut scale, options.field_validation)?;
             if scale["spec"]["replicas"].is_null() && scale_of(&target.kind, old).is_err() {
                 return Err(Status::bad_request(

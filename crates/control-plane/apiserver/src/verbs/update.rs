@@ -60,8 +60,9 @@ impl ApiServer {
         // A status update with a revision is never retried, so it needs no copy of the object.
         let is_single_attempt = has_revision && target.subresource == Some(Subresource::Status);
         let modified = self
-            .modify(context, target, options, |_, _| {
+            .modify(context, target, options, |old, _| {
                 if !has_revision && !target.kind.unconditional_update() {
+                    check_identity(target, old, &object)?;
                     return Err(unconditional(&target.kind, &target.name));
                 }
                 let new = match is_single_attempt {
@@ -221,7 +222,7 @@ pub(crate) struct Admitted {
 }
 
 /// Some kinds require a revision in every update.
-fn unconditional(kind: &Kind, name: &str) -> Status {
+pub(crate) fn unconditional(kind: &Kind, name: &str) -> Status {
     let detail = "must be specified for an update";
     let error = FieldError::invalid("metadata.resourceVersion", 0, detail);
     // Upstream's message has the resource in place of the kind.

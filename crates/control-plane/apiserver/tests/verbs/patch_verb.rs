@@ -1,7 +1,8 @@
 //! Tests of JSON patch, merge patch and strategic merge patch.
 
 use kontiki_apiserver::PatchType::{Json, Merge, Strategic};
-use kontiki_apiserver::testing::{self, create, deployment, object, pod};
+use kontiki_apiserver::testing::{self, admin, create, deployment, object, pod};
+use kontiki_apiserver::{Body, WriteOptions};
 use kontiki_base::status::Reason;
 use kontiki_scheme::kind::Subresource;
 use serde_json::json;
@@ -161,4 +162,38 @@ async fn strategic_patch_replaces_the_selector_of_a_budget() {
     let target = object(budgets, "default", "b");
     let patched = patch(&server, &target, Strategic, budget("new")).await;
     assert_eq!(patched.unwrap()["spec"], budget("new")["spec"]);
+}
+
+#[tokio::test]
+async fn patched_budget_keeps_its_revision_and_the_nulls_of_its_selector() {
+    const BUDGETS: &str = "poddisruptionbudgets.policy";
+    let server = testing::server().await;
+    let selecting = |app| json!({"metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": {"app": app}}}});
+    create(&server, BUDGETS, "default", selecting(json!("web"))).await;
+    let web = object(BUDGETS, "default", "web");
+    let unconditional = json!({"metadata": {"resourceVersion": null}});
+    let refused = patch(&server, &web, Merge, unconditional).await;
+    assert_eq!(refused.unwrap_err().reason, Reason::Invalid);
+    let patched = patch(&server, &web, Strategic, selecting(json!(null))).await;
+    assert_eq!(
+        patched.unwrap()["spec"]["selector"],
+        json!({"matchLabels": {"app": ""}})
+    );
+}
+
+#[tokio::test]
+async fn patch_warns_about_the_beta_fields_that_it_drops() {
+    const SLICES: &str = "resourceslices.resource.k8s.io";
+    let server = testing::server().await;
+    let slice = json!({"metadata": {"name": "a"}, "spec": {
+        "driver": "gpu.example.com", "nodeName": "n1", "pool": {"name": "n1", "generation": 0, "resourceSliceCount": 1},
+    }});
+    create(&server, SLICES, "", slice).await;
+    let body = Body::from(json!({"spec": {"devices": [{"name": "a", "allNodes": true}]}}));
+    let (target, options) = (object(SLICES, "", "a"), WriteOptions::default());
+    let written = (server.patch(&admin(), &target, Merge, body, &options).await).unwrap();
+    assert_eq!(
+        written.warnings,
+        ["spec.devices[*].allNodes: dropped, because Kontiki does not support this beta feature"]
+    );
 }

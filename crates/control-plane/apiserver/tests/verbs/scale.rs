@@ -1,12 +1,12 @@
 //! Tests of server-side apply and of strict decoding on the scale subresource.
 
 use kontiki_apiserver::testing::{self, admin, create, deployment, object};
-use kontiki_apiserver::{Body, WriteOptions};
+use kontiki_apiserver::{Body, PatchType, WriteOptions};
 use kontiki_base::status::Reason;
 use kontiki_scheme::kind::Subresource;
 use serde_json::{Value, json};
 
-use super::{apply, assert_contains, force_apply, get, put};
+use super::{apply, assert_contains, force_apply, get, patch, put};
 
 fn scale(spec: Value) -> Value {
     json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"}, "spec": spec})
@@ -50,6 +50,9 @@ async fn misspelled_and_oversized_replicas_are_reported() {
     let target = object("deployments.apps", "default", "web").with(Subresource::Scale);
     let error = put(&server, &target, scale(json!({"replicas": 1_u64 << 31}))).await;
     assert_eq!(error.unwrap_err().reason, Reason::BadRequest);
+    let oversized = json!({"spec": {"replicas": 1_u64 << 31}});
+    let error = patch(&server, &target, PatchType::Merge, oversized).await;
+    assert_eq!(error.unwrap_err().reason, Reason::Invalid);
     let (body, options) = (
         Body::from(scale(json!({"replica": 3}))),
         WriteOptions::default(),
