@@ -16,7 +16,7 @@ mod written;
 
 pub use check::{Checked, Error, check, check_applied};
 pub use compile::compile;
-pub use rules::{ListRule, is_atomic, rule};
+pub use rules::{DROPPED_IF_EMPTY, ListRule, is_atomic, rule};
 pub use written::{Completion, complete};
 
 #[derive(Debug, Clone)]

@@ -256,16 +256,25 @@ pub(super) fn was_required(definition: &str, field: &str) -> bool {
 /// Whether upstream's validation or admission tells an empty list or map in this field from an absent one, although Go's JSON
 /// omits it. The field's kind must reject the empty value, or remove it.
 pub(super) fn keeps_empty(name: &str, field: &str) -> bool {
-    matches!(
-        (name, field),
-        ("HPAScalingRules", "policies")
-            | ("PodSpec", "overhead")
-            | (
-                "JSONSchemaProps",
-                "definitions" | "dependencies" | "patternProperties"
-            )
-    )
+    match name {
+        "HPAScalingRules" => field == "policies",
+        "PodSpec" => field == "overhead",
+        "JSONSchemaProps" => field == "dependencies" || DROPPED_IF_EMPTY.contains(&field),
+        _ => false,
+    }
 }
+
+/// The keywords of a CustomResourceDefinition's schema that are dropped if they are empty, except at the root of a version with
+/// the status subresource, where they are refused.
+pub const DROPPED_IF_EMPTY: [&str; 7] = [
+    "allOf",
+    "anyOf",
+    "definitions",
+    "enum",
+    "oneOf",
+    "patternProperties",
+    "x-kubernetes-list-map-keys",
+];
 
 /// The rule of a field of a definition such as `io.k8s.api.core.v1.PodSpec`.
 pub fn rule(definition: &str, field: &str) -> Rule {

@@ -39,8 +39,11 @@ fn validate(new: &Value, old: Option<&Value>) -> Vec<FieldError> {
             .0
             .extend(meta::validate(new, true, names::name_is_dns_subdomain));
     }
-    if data(new).is_null() {
-        errors.required(Path::root("data"), "data is mandatory");
+    match &new["data"] {
+        _ if old.is_some() => {}
+        Value::Object(_) => {}
+        Value::Null => errors.required(Path::root("data"), "data is mandatory"),
+        _ => errors.required(Path::root("data"), "data must be a valid JSON object"),
     }
     errors.nonnegative(Path::root("revision"), int(new, "/revision"));
     if let Some(old) = old {
@@ -94,6 +97,10 @@ mod tests {
                 "data: Required value: data is mandatory",
                 "revision: Invalid value: -1: must be greater than or equal to 0",
             ]
+        );
+        assert_eq!(
+            errors_for(&json!({"data": []}), None),
+            ["data: Required value: data must be a valid JSON object"]
         );
         let mut new = revision();
         new["revision"] = json!(2);

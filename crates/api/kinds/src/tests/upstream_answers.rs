@@ -313,6 +313,9 @@ fn empty_values_that_differ_from_absent_ones() {
         "behavior": {"scaleDown": {"policies": []}},
     }}));
     assert_eq!(causes(&kind(autoscalers).validate(&autoscaler, None)), "spec.behavior.scaleDown.policies Required");
+    updates("services", &json!({"spec": {"ports": [{"port": 80}]}}), &[
+        ("/spec/ipFamilyPolicy", json!(""), "spec.ipFamilyPolicy NotSupported"),
+    ]);
     let template = decoded("podtemplates", json!({"template": {"spec": {"overhead": {}}}}));
     assert_eq!(template.pointer("/template/spec/overhead"), None);
     let old = decoded("pods", json!({"spec": {"containers": [{"name": "a", "image": "b"}]}}));

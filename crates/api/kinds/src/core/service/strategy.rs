@@ -164,7 +164,7 @@ fn keep_allocated(new: &mut Value, old: &Value) {
         {
             copy_field(spec, old, "clusterIPs");
         }
-        if is_unset(spec, "ipFamilyPolicy") {
+        if spec.get("ipFamilyPolicy").is_none_or(Value::is_null) {
             copy_field(spec, old, "ipFamilyPolicy");
         }
         if is_empty_list(spec, "ipFamilies") {

@@ -2,7 +2,7 @@
 //! rules are only checked in a schema that is otherwise sound.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
-use kontiki_apimachinery::json::child_mut;
+use kontiki_apimachinery::schema::DROPPED_IF_EMPTY;
 use kontiki_scheme::custom::structural::Structural;
 use kontiki_scheme::custom::{rules, structural_validation};
 use serde_json::Value;
@@ -23,8 +23,6 @@ const UNSUPPORTED: [&str; 7] = [
     "$ref",
     "$schema",
 ];
-/// Unsupported keywords that may be empty, except at the root of a version with the status subresource.
-const MAY_BE_EMPTY: [&str; 2] = ["definitions", "patternProperties"];
 /// The fields of a resource that have a schema of their own.
 pub(super) const META_FIELDS: [&str; 3] = ["apiVersion", "kind", "metadata"];
 /// The keywords that the root may have if the status subresource is enabled, by their names in Go. Others would also constrain
@@ -75,10 +73,14 @@ pub(super) fn drop_empty_keywords(schema: &mut Value, is_root_with_status: bool)
     let Some(keywords) = schema.as_object_mut() else {
         return;
     };
-    for keyword in MAY_BE_EMPTY.into_iter().filter(|_| !is_root_with_status) {
-        if child_mut(keywords, keyword).is_some_and(|entries| entries.is_empty()) {
-            keywords.remove(keyword);
-        }
+    let is_empty = |value: &Value| match value {
+        Value::Array(items) => items.is_empty(),
+        Value::Object(entries) => entries.is_empty(),
+        _ => false,
+    };
+    if !is_root_with_status {
+        keywords
+            .retain(|name, value| !(is_empty(value) && DROPPED_IF_EMPTY.contains(&name.as_str())));
     }
     let drop_inside = |child: &mut Value| drop_empty_keywords(child, false);
     for (keyword, value) in keywords {
@@ -114,6 +116,8 @@ fn is_set(schema: &Value, keyword: &str) -> bool {
             | "additionalProperties"
             | "dependencies"
             | "$ref"
+            | "x-kubernetes-list-type"
+            | "x-kubernetes-map-type"
             | "not",
         ) => true,
         (Value::Bool(is_set), _) => *is_set,
@@ -143,7 +147,7 @@ fn validate_root_with_status(path: &str, schema: &Value) -> Option<FieldError> {
         allowed.any(|allowed| allowed.eq_ignore_ascii_case(&name))
     };
     let mut keywords = schema.as_object()?.keys();
-    let is_present = |keyword: &str| is_set(schema, keyword) || MAY_BE_EMPTY.contains(&keyword);
+    let is_present = |keyword: &str| is_set(schema, keyword) || DROPPED_IF_EMPTY.contains(&keyword);
     let keyword = keywords.find(|keyword| is_present(keyword) && !is_allowed(keyword))?;
     let detail = format!(
         "only {ALLOWED_AT_ROOT} fields are allowed at the root of the schema if the status subresource is enabled"

@@ -225,11 +225,18 @@ fn empty_unsupported_keywords_are_refused_or_dropped_as_upstream() {
     for (parent, keyword, has_status, is_valid) in [
         ("", "definitions", false, true),
         ("", "definitions", true, false),
+        ("", "allOf", true, false),
+        ("/properties/spec", "allOf", true, true),
         ("/properties/spec", "patternProperties", true, true),
         ("/properties/spec", "dependencies", false, false),
     ] {
         let pointer = format!("{ROOT}{parent}/{keyword}");
-        let mut sent = crate::testing::with(&definition(), &pointer, &json!({}));
+        let empty = if keyword == "allOf" {
+            json!([])
+        } else {
+            json!({})
+        };
+        let mut sent = crate::testing::with(&definition(), &pointer, &empty);
         if has_status {
             sent["spec"]["versions"][0]["subresources"]["status"] = json!({});
         }
