@@ -54,7 +54,7 @@ def read_manifests(folder):
 class Run:
     def __init__(self, reference, kontiki, options):
         self.reference, self.kontiki, self.options = reference, kontiki, options
-        self.score = Score(HERE / "known.yaml")
+        self.score = Score(HERE / "known.yaml", options.verbose)
         self.documents = {}
         self.scaled_kinds = set()
 
@@ -198,6 +198,7 @@ def main():
     parser.add_argument("--seed", default="0", help="chooses the mutations")
     parser.add_argument("--mutations", type=int, default=120, help="at most so many for each manifest and step")
     parser.add_argument("--kind", action="append", help="only manifests of this kind; repeatable")
+    parser.add_argument("--verbose", action="store_true", help="also print each known difference")
     options = parser.parse_args()
     manifests = [manifest for folder in (HERE / "seeds", options.folder) if folder for manifest in read_manifests(folder)]
     manifests = [manifest for manifest in manifests if not options.kind or manifest["kind"] in options.kind]

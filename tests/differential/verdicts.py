@@ -97,38 +97,47 @@ def set_differences(aspect, reference, kontiki):
 
 
 class Score:
-    def __init__(self, known_file):
+    def __init__(self, known_file, is_verbose):
         known = yaml.safe_load(known_file.read_text())
         self.excused, self.counted = ([(re.compile(it["match"]), it["why"]) for it in known[part]] for part in ("excused", "counted"))
+        self.is_verbose = is_verbose
         self.n_requests = 0
-        self.levels, self.reasons = Counter(), Counter()
+        # Requests by their gravest difference: of those that count, and of all.
+        self.levels, self.all_levels = Counter(), Counter()
+        # The first line of each request, by reason.
+        self.reasons = defaultdict(list)
         self.unlisted = defaultdict(list)
 
     def add(self, kind, what, found):
         self.n_requests += 1
-        levels, reasons = set(), set()
+        levels, reasons = set(), {}
         for difference in found:
             line = f"{kind} | {what} | {difference}"
             if why := next((why for pattern, why in self.excused if pattern.search(line)), None):
-                reasons.add(f"not counted: {why}")
+                reasons.setdefault(f"not counted: {why}", line)
                 continue
             levels.add(difference.level)
             if why := next((why for pattern, why in self.counted if pattern.search(line)), None):
-                reasons.add(why)
+                reasons.setdefault(why, line)
             else:
                 self.unlisted[difference.level, kind, difference.aspect, re.sub(r"\[\d+]", "[]", difference.path)].append(line)
-        self.reasons.update(reasons)
-        self.levels.update([level for level in LIMITS if level in levels][:1])
+        for why, line in reasons.items():
+            self.reasons[why].append(line)
+        for counter, seen in ((self.levels, levels), (self.all_levels, {difference.level for difference in found})):
+            counter.update([level for level in LIMITS if level in seen][:1])
 
     def report(self):
         """Prints the differences, and returns whether they are within the limits."""
         for (level, *_), lines in sorted(self.unlisted.items(), reverse=True):
             print(f"{'!' if level == GRAVE else ' '}{len(lines):5}  {lines[0]}")
         print("\nKnown differences:")
-        for why, count in self.reasons.most_common():
-            print(f"{count:6}  {why}")
+        for why, lines in sorted(self.reasons.items(), key=lambda item: -len(item[1])):
+            print(f"{len(lines):6}  {why}")
+            for line in lines if self.is_verbose else ():
+                print(f"{'':10}{line}")
         print(f"\nOf {self.n_requests} requests:")
         shares = {level: self.levels[level] / self.n_requests for level in LIMITS}
         for level, limit in LIMITS.items():
             print(f"{self.levels[level]:6}  have {level}: {shares[level]:.3%}, and the limit is {limit:.1%}")
+            print(f"{self.all_levels[level]:6}  with those that are not counted: {self.all_levels[level] / self.n_requests:.3%}")
         return all(shares[level] < limit for level, limit in LIMITS.items())
