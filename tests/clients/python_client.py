@@ -5,6 +5,7 @@ Run by `python.rs` with the path of a kubeconfig. Each function is one subject; 
 
 import base64
 import json
+import re
 import sys
 import threading
 
@@ -242,6 +243,20 @@ def elections(coordination):
     assert lease.spec.holder_identity == "second", lease
 
 
+def every_kind(api, core):
+    """The client rejects a whole list if one of its items lacks a field that the schema requires."""
+    about = client.V1ObjectReference(kind="ConfigMap", namespace=NAMESPACE, name="settings")
+    core.create_namespaced_event(NAMESPACE, client.CoreV1Event(metadata=named("timeless"), involved_object=about))
+    listed = set()
+    for group in (name for name in dir(client) if re.search(r"V\dApi$", name)):
+        methods = getattr(client, group)(api)
+        for name in dir(methods):
+            if re.fullmatch(r"list_(?!namespaced_)\w+(?<!_with_http_info)(?<!_without_preload_content)", name):
+                getattr(methods, name)()
+                listed.add(f"{group}.{name}")
+    assert {"EventsV1Api.list_event_for_all_namespaces", "CoreV1Api.list_node"} <= listed, listed
+
+
 def end(core):
     start = core.list_namespace().metadata.resource_version
     core.delete_namespace(NAMESPACE)
@@ -270,6 +285,7 @@ def main():
     who(api)
     by_discovery(api)
     elections(client.CoordinationV1Api(api))
+    every_kind(api, core)
     end(core)
 
 

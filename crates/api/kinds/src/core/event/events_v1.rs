@@ -3,7 +3,7 @@
 use k8s_openapi::api::events::v1::Event;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::field_path::{Errors, Path};
-use kontiki_apimachinery::json::{int, object_mut, text};
+use kontiki_apimachinery::json::{default_if_null, int, object_mut, text};
 use kontiki_apimachinery::{meta, names, time};
 use kontiki_scheme::kind::{BuiltIn, Conversion, Hooks, Kind};
 use serde_json::Value;
@@ -63,8 +63,12 @@ const RENAMED: &[(&str, &str)] = &[
     ("deprecatedCount", "count"),
 ];
 
+/// Go's zero time. An event of the core group needs no `eventTime`, but typed clients of this version reject null.
+const NO_EVENT_TIME: &str = "0001-01-01T00:00:00.000000Z";
+
 fn from_stored(object: &mut Value) {
     let fields = object_mut(object);
+    default_if_null(fields, "eventTime", NO_EVENT_TIME);
     for (served, stored) in RENAMED {
         if let Some(value) = fields.remove(*stored) {
             fields.insert((*served).to_owned(), value);
@@ -74,6 +78,9 @@ fn from_stored(object: &mut Value) {
 
 fn to_stored(object: &mut Value) {
     let fields = object_mut(object);
+    if let Some(time) = (fields.get_mut("eventTime")).filter(|time| **time == NO_EVENT_TIME) {
+        *time = Value::Null;
+    }
     for (served, stored) in RENAMED {
         if let Some(value) = fields.remove(*served) {
             fields.insert((*stored).to_owned(), value);
@@ -213,6 +220,15 @@ mod tests {
         let mut expected = event();
         KIND.complete(&mut expected);
         assert_eq!(object, expected);
+    }
+
+    #[test]
+    fn missing_event_time_is_served_as_zero_and_stored_as_null() {
+        let mut object = json!({"eventTime": null});
+        KIND.from_stored(&mut object);
+        assert_eq!(object["eventTime"], NO_EVENT_TIME);
+        KIND.to_stored(&mut object);
+        assert_eq!(object["eventTime"], Value::Null);
     }
 
     #[test]
