@@ -6,7 +6,7 @@
 excused:
   # The reference is a bare kube-apiserver.
   - why: only Kontiki runs controllers, which have written and own a part of the status
-    match: '^(Pod|Deployment|ReplicaSet|ReplicationController|StatefulSet|DaemonSet|Job|HorizontalPodAutoscaler|PodDisruptionBudget) \| status .*\| owner \.managedFields\.differential status|^StatefulSet \| status .*collisionCount.*cannot be decremented'
+    match: '^(Node|Pod|Deployment|ReplicaSet|ReplicationController|StatefulSet|DaemonSet|Job|HorizontalPodAutoscaler|PodDisruptionBudget) \| status .*\| owner \.managedFields\.differential status|^StatefulSet \| status .*collisionCount.*cannot be decremented'
   - why: only Kontiki runs controllers, whose status shows in tables
     match: '^((PersistentVolume|Job) \| table \| object \.cells\.(Status|Duration)|ResourceQuota \| table \| object \.cells\.(Request|Limit)|(ReplicaSet|ReplicationController|Deployment) \| table \| object \.cells\.(Current|Up-to-date)):'
   - why: only Kontiki runs the controller that taints a node without heartbeats
@@ -48,7 +48,7 @@ excused:
   - why: Kontiki records when the schedule of a CronJob has changed
     match: '^CronJob .*\| object \.metadata\.annotations.*cronjob\.kontiki\.io/rescheduled'
   - why: Kontiki sees no conflict in applying the stored value in another spelling, such as without a null or with a zero value
-    match: '^PersistentVolumeClaim \| apply .*\| (verdict \.spec\.dataSource FieldManagerConflict|owner \.managedFields\.differential \.fieldsV1\.f:spec\.f:dataSource: reference "\(absent\)")|\| apply [^|]* = (''''|0|False|\[\]|\{\}) \| owner \.managedFields\.differential \.fieldsV1\S*: reference "\(absent\)", Kontiki \{\}$'
+    match: '^PersistentVolumeClaim \| apply .*\| (verdict \.spec\.dataSource FieldManagerConflict|owner \.managedFields\.differential \.fieldsV1\.f:spec\.f:dataSource: reference "\(absent\)")|\| apply [^|]* = (''''|0|False|\[\]|\{\}) \| owner \.managedFields\.differential \S*: reference "\(absent\)", Kontiki \{'
   - why: Kontiki refuses externalIPs by default
     match: '^Service .*Kontiki ".*external IPs is denied'
   - why: a dry run of upstream accepts a node port outside the range, which the real request does not
@@ -57,8 +57,8 @@ excused:
     match: '\| (strategic patch|apply) [^|]* = 2147483648 \| (verdict [^:]*: reference "accepted"|code|field)|\| scale (forced )?apply \{''replicas'': 2147483648\} \| code'
   - why: upstream fails to force an apply to the Scale of a custom resource
     match: '\| scale .*reference ".*request to convert CR to an invalid group/version'
-  - why: upstream answers a malformed patch with 500, and Kontiki with 400 or 422
-    match: '\| code : reference "500 None (map: .*merge key|list element types are not identical|duplicate nodePort|failed to create typed patch object).*, Kontiki "(400|422) '
+  - why: upstream answers a malformed patch or an empty runtimeClassName with 500, and Kontiki as the mistake of a client
+    match: '\| code : reference "500 None (map: .*merge key|list element types are not identical|duplicate nodePort|failed to create typed patch object|resource name may not be empty).*, Kontiki "(400|403|422) '
   - why: Kontiki keeps a required list empty and gives a required time its zero value, because typed clients reject null there
     match: '\| (zero \S+: reference null, Kontiki \[\]|object \S+Time: reference null, Kontiki "0001-01-01T)'
   - why: Kontiki's errors name the field that is wrong, where upstream names another
@@ -74,6 +74,10 @@ counted:
     match: '^Pot \| scale .*\| field \S+ (FieldManagerConflict|FieldValueInvalid)'
   - why: the creator of an empty list or struct does not own it in managedFields
     match: '\| (create|store|replace|\w+ patch) [^|]* = (\[\]|\{\}|\(removed\)) \| owner \.managedFields\.differential .*Kontiki "\(absent\)"$'
+  - why: an update that adds an empty overhead to a pod makes its manager the owner of that absent field
+    match: '^Pod \| [^|]* spec\.overhead = \{\} \| owner '
+  - why: a new manager whose apply differs from the stored object only in spelling gets no time
+    match: '\| apply .*\| owner \.managedFields\.applier \.time: reference "\*"'
   - why: a change between absent and empty, or to `items` that are no schema, does not raise the generation
     match: '( = \[\]|\.items = \d) \| object \.metadata\.generation: reference 2, Kontiki 1'
   - why: an item without its key is accepted in a keyed list, and has other managed fields
@@ -83,4 +87,4 @@ counted:
   - why: a malformed creation time in an applied custom resource is refused, and not ignored
     match: '^Pot \| apply metadata\.creationTimestamp = ''noon'' \| verdict'
   - why: both refuse the object, and one reports a further error that follows from the first, or another type of error
-    match: '\| field (nodeAffinity FieldValueInvalid|spec\.podCIDRs InternalError|status\.storedVersions |\S+\.pathType |\S+\.items FieldValueInvalid|\S+x-kubernetes-validations\S* \w+: reference true|spec\.resources\.claims\[0\] )'
+    match: '\| field (nodeAffinity FieldValueInvalid|spec\.podCIDRs InternalError|status\.storedVersions |\S+\.pathType |\S+\.items FieldValueInvalid|\S+x-kubernetes-validations\S* \w+: reference true|spec\.resources\.claims\[0\] )|^PersistentVolumeClaim .*\| field (spec|spec\.resources\.requests\.storage) \w+: reference true'
