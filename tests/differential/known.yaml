@@ -86,5 +86,11 @@ counted:
     match: '^ControllerRevision \| strategic patch data'
   - why: a malformed creation time in an applied custom resource is refused, and not ignored
     match: '^Pot \| apply metadata\.creationTimestamp = ''noon'' \| verdict'
+  - why: an applied custom resource with an empty name is accepted, and takes the name in the URL
+    match: '^Pot \| apply metadata\.name = '''' \| verdict'
+  - why: a null in an applied set is accepted as a zero value
+    match: '\| apply [^|]*\.\d = None \| verdict : reference "failed to create typed patch object.*explicit null'
+  - why: after a strategic merge patch, upstream leaves the keys of maps out of the path of an unknown field
+    match: '^CustomResourceDefinition \| strategic patch .*\| warning 299 - "unknown field '
   - why: both refuse the object, and one reports a further error that follows from the first, or another type of error
-    match: '\| field (nodeAffinity FieldValueInvalid|spec\.podCIDRs InternalError|status\.storedVersions |\S+\.pathType |\S+\.items FieldValueInvalid|\S+x-kubernetes-validations\S* \w+: reference true|spec\.resources\.claims\[0\] )|^PersistentVolumeClaim .*\| field (spec|spec\.resources\.requests\.storage) \w+: reference true'
+    match: '\| field (nodeAffinity FieldValueInvalid|spec\.successPolicy FieldValueInvalid|spec\.podCIDRs InternalError|status\.storedVersions |\S+\.pathType |\S+\.items FieldValueInvalid|\S+x-kubernetes-validations\S* \w+: reference true|spec\.resources\.claims\[0\] )|^PersistentVolumeClaim .*\| field (spec|spec\.resources\.requests\.storage) \w+: reference true'
