@@ -2,6 +2,7 @@
 //! rules are only checked in a schema that is otherwise sound.
 
 use kontiki_apimachinery::field_error::{FieldError, MAX_ERRORS};
+use kontiki_apimachinery::schema::DROPPED_IF_EMPTY;
 use kontiki_scheme::custom::structural::Structural;
 use kontiki_scheme::custom::{rules, structural_validation};
 use serde_json::Value;
@@ -67,6 +68,33 @@ pub(super) fn validate(
     errors
 }
 
+/// Removes the empty keywords that are valid from a schema and all schemas in it, because Go's JSON omits them.
+pub(super) fn drop_empty_keywords(schema: &mut Value, is_root_with_status: bool) {
+    let Some(keywords) = schema.as_object_mut() else {
+        return;
+    };
+    let is_empty = |value: &Value| match value {
+        Value::Array(items) => items.is_empty(),
+        Value::Object(entries) => entries.is_empty(),
+        _ => false,
+    };
+    if !is_root_with_status {
+        keywords
+            .retain(|name, value| !(is_empty(value) && DROPPED_IF_EMPTY.contains(&name.as_str())));
+    }
+    let drop_inside = |child: &mut Value| drop_empty_keywords(child, false);
+    for (keyword, value) in keywords {
+        match (keyword.as_str(), value) {
+            ("items" | "additionalProperties" | "not", child) => drop_inside(child),
+            ("allOf" | "anyOf" | "oneOf", Value::Array(all)) => {
+                all.iter_mut().for_each(drop_inside)
+            }
+            ("properties", Value::Object(all)) => all.values_mut().for_each(drop_inside),
+            _ => {}
+        }
+    }
+}
+
 /// Whether `has` is true for a schema or any schema in it. Parents are visited before their children.
 pub(super) fn any_schema<'s>(schema: &'s Value, has: &mut impl FnMut(&'s Value) -> bool) -> bool {
     let properties = schema["properties"].as_object().into_iter().flatten();
@@ -88,6 +116,8 @@ fn is_set(schema: &Value, keyword: &str) -> bool {
             | "additionalProperties"
             | "dependencies"
             | "$ref"
+            | "x-kubernetes-list-type"
+            | "x-kubernetes-map-type"
             | "not",
         ) => true,
         (Value::Bool(is_set), _) => *is_set,
@@ -117,7 +147,8 @@ fn validate_root_with_status(path: &str, schema: &Value) -> Option<FieldError> {
         allowed.any(|allowed| allowed.eq_ignore_ascii_case(&name))
     };
     let mut keywords = schema.as_object()?.keys();
-    let keyword = keywords.find(|keyword| is_set(schema, keyword) && !is_allowed(keyword))?;
+    let is_present = |keyword: &str| is_set(schema, keyword) || DROPPED_IF_EMPTY.contains(&keyword);
+    let keyword = keywords.find(|keyword| is_present(keyword) && !is_allowed(keyword))?;
     let detail = format!(
         "only {ALLOWED_AT_ROOT} fields are allowed at the root of the schema if the status subresource is enabled"
     );
