@@ -151,6 +151,8 @@ fn container_status(inputs: &StatusInputs<'_>, spec: &Spec, init: bool) -> Conta
     let waiting = inputs.waiting.get(&spec.name);
     let running = newest.filter(|found| found.state.is_running());
     let ready = match running {
+        // An init container is only ready once it has completed.
+        Some(_) if init && !is_sidecar(spec) => false,
         Some(found) => {
             let has_probe = spec.readiness_probe.is_some()
                 || crate::containers::compose::image_probe(inputs.pod, &found.labels).is_some();
@@ -338,7 +340,7 @@ fn conditions(
     };
     list.set("PodReadyToStartContainers", inputs.connected, None);
 
-    let waiting_inits = unready(inits, inputs.pod);
+    let waiting_inits = incomplete(inits, inputs.pod);
     let over = phase == PodPhase::Succeeded;
     let cause = (!initialized && !over).then(|| {
         let message = format!("containers with incomplete status: [{waiting_inits}]");
@@ -388,11 +390,12 @@ fn is_resizing(inputs: &StatusInputs<'_>) -> bool {
     running.any(|found| desired_resources(inputs.pod, found).is_some())
 }
 
-fn unready(inits: &[ContainerStatus], pod: &Pod) -> String {
+/// The names of the init containers that have not completed, and of the sidecars that have not started.
+fn incomplete(inits: &[ContainerStatus], pod: &Pod) -> String {
     let sidecar = |name: &str| pod.container(name).is_some_and(is_sidecar);
     inits
         .iter()
-        .filter(|status| !status.ready && !sidecar(&status.name))
+        .filter(|status| !(status.ready || sidecar(&status.name) && status.started == Some(true)))
         .map(|status| status.name.as_str())
         .collect::<Vec<_>>()
         .join(" ")

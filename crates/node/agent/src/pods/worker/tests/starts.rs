@@ -144,3 +144,22 @@ async fn compose_container_is_ready_once_its_health_check_passes() {
     rig.advance(2 * SECOND).await;
     assert_eq!(rig.condition("Ready"), "True");
 }
+
+#[tokio::test(start_paused = true)]
+async fn running_init_container_is_neither_ready_nor_complete() {
+    let mut pod = pod_of("Always", &["done"], &["main"]);
+    let inits = pod["spec"]["initContainers"].as_array_mut().unwrap();
+    inits.push(json!({"name": "busy", "image": "img:1"}));
+    inits.push(json!({"name": "beside", "image": "img:1", "restartPolicy": "Always"}));
+    let mut rig = Rig::new(pod).await;
+    let status = rig.advance(2 * SECOND).await.status();
+    let inits = status.init_container_statuses.unwrap();
+    assert!(inits[1].state.as_ref().unwrap().running.is_some());
+    assert_eq!([inits[0].ready, inits[1].ready], [true, false]);
+    let mut conditions = status.conditions.into_iter().flatten();
+    let initialized = conditions.find(|it| it.type_ == "Initialized").unwrap();
+    assert_eq!(
+        initialized.message.unwrap(),
+        "containers with incomplete status: [busy beside]"
+    );
+}
