@@ -2,7 +2,8 @@
 //! that client-go and kubectl use for built-in kinds.
 //!
 //! One transcoder serves all kinds, driven by a table of messages (`messages.txt`, read by `table`), so a new built-in kind needs
-//! no code here. As upstream, custom resources have no protobuf form. Not here: HTTP and the framing of streams.
+//! no code here. Stored objects are translated from their bytes, without a tree (`translate`). As upstream, custom resources have
+//! no protobuf form. Not here: HTTP and the framing of streams.
 
 use kontiki_base::limits::NESTING_DEPTH;
 use serde_json::{Map, Value};
@@ -10,14 +11,17 @@ use serde_json::{Map, Value};
 mod decode;
 mod duration;
 mod encode;
+mod field_index;
 mod special;
 mod table;
 mod timestamp;
+mod translate;
 mod wire;
 
 use decode::Decoder;
 use table::Message;
 pub use table::omitted_when_zero;
+pub use translate::translate;
 use wire::{Reader, Writer as _};
 
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
@@ -182,12 +186,16 @@ impl Encoder {
 
     /// Appends the part of the envelope that precedes an encoded object of length `len`.
     pub fn write_head(&self, len: usize, out: &mut Vec<u8>) {
+        self.write_type(out);
+        out.delimiter(RAW, len);
+    }
+
+    fn write_type(&self, out: &mut Vec<u8>) {
         out.extend_from_slice(MAGIC);
         out.delimited(TYPE_META, |out| {
             out.bytes(API_VERSION, self.api_version.as_bytes());
             out.bytes(KIND, self.kind.as_bytes());
         });
-        out.delimiter(RAW, len);
     }
 
     /// Appends the metadata of a list, which is its first field.

@@ -77,7 +77,7 @@ fn inline(
     Ok(())
 }
 
-fn encode_value(
+pub(super) fn encode_value(
     field: &'static Field,
     number: u32,
     value: &Value,

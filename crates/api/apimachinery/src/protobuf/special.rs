@@ -10,8 +10,8 @@ use super::wire::{Reader, Writer as _};
 use super::{Error, duration, encode, timestamp};
 
 /// Kinds of an `IntOrString`.
-const INT: u64 = 0;
-const STRING: u64 = 1;
+pub(super) const INT: u64 = 0;
+pub(super) const STRING: u64 = 1;
 
 /// Decodes a special message. `name` is its field, for errors.
 pub(super) fn read(

@@ -13,6 +13,8 @@
 
 use std::sync::OnceLock;
 
+use super::field_index::FieldIndex;
+
 const TABLE: &str = include_str!("messages.txt");
 
 /// The apiVersion of the meta types.
@@ -38,6 +40,7 @@ pub(super) struct Message {
     pub name: &'static str,
     text: &'static str,
     fields: OnceLock<Box<[Field]>>,
+    index: OnceLock<Box<FieldIndex>>,
 }
 
 #[derive(Debug)]
@@ -92,6 +95,12 @@ impl Message {
                 self.text.split(' ').skip(1).map(FieldSpec::parse).collect();
             parse_fields(self.package, &specs, 0)
         })
+    }
+
+    /// The fields by their JSON names.
+    pub fn index(&'static self) -> &'static FieldIndex {
+        self.index
+            .get_or_init(|| Box::new(FieldIndex::new(self.fields())))
     }
 }
 
@@ -154,6 +163,7 @@ pub(super) fn all() -> &'static [Message] {
                 name,
                 text,
                 fields: OnceLock::new(),
+                index: OnceLock::new(),
             })
         });
         let mut messages: Vec<Message> = messages.collect();

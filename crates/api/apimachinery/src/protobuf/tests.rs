@@ -79,7 +79,7 @@ impl Sampler {
 }
 
 /// An object with all fields set.
-fn sample_object(message: &'static Message) -> Value {
+pub(super) fn sample_object(message: &'static Message) -> Value {
     let mut object = Sampler::default().object(message);
     object["apiVersion"] = message.package.into();
     object["kind"] = message.name.into();

@@ -159,6 +159,7 @@ pub(super) trait Writer {
 }
 
 impl Writer for Vec<u8> {
+    #[inline]
     fn varint(&mut self, number: u32, value: u64) {
         push_varint(self, u64::from(number) << 3);
         push_varint(self, value);
@@ -169,11 +170,13 @@ impl Writer for Vec<u8> {
         self.extend_from_slice(&value.to_le_bytes());
     }
 
+    #[inline]
     fn bytes(&mut self, number: u32, bytes: &[u8]) {
         self.delimiter(number, bytes.len());
         self.extend_from_slice(bytes);
     }
 
+    #[inline]
     fn delimiter(&mut self, number: u32, length: usize) {
         push_varint(self, u64::from(number) << 3 | 2);
         push_varint(self, length as u64);
@@ -197,14 +200,25 @@ impl Writer for Vec<u8> {
         if length < 0x80 {
             self[start] = length as u8;
         } else {
-            let mut varint = Vec::with_capacity(MAX_VARINT);
-            push_varint(&mut varint, length as u64);
-            self.splice(start..=start, varint);
+            widen_length(self, start);
         }
         Ok(())
     }
 }
 
+/// Replaces the byte at `start` with the length of all that follows it.
+fn widen_length(out: &mut Vec<u8>, start: usize) {
+    let end = out.len();
+    push_varint(out, (end - start - 1) as u64);
+    let mut buffer = [0; MAX_VARINT];
+    let varint = &mut buffer[..out.len() - end];
+    varint.copy_from_slice(&out[end..]);
+    out.copy_within(start + 1..end, start + varint.len());
+    out[start..start + varint.len()].copy_from_slice(varint);
+    out.pop();
+}
+
+#[inline]
 fn push_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);

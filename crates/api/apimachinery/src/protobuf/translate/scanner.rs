@@ -1,0 +1,294 @@
+//! Reads compact JSON, as `serde_json` writes it, without building values.
+//!
+//! Other spellings are declined, even valid ones: white space, needless escapes, and numbers that would be printed differently.
+//! So whatever is accepted here can be copied where the tree's encoder would print it.
+
+use kontiki_base::limits::NESTING_DEPTH;
+use serde_json::Value;
+
+use super::Declined;
+use crate::protobuf::wire::Writer as _;
+
+/// `serde_json` does not parse an object that starts with this key as an object.
+const RESERVED_KEY: &str = "$serde_json::private::RawValue";
+
+pub(super) struct Scanner<'a> {
+    json: &'a str,
+    position: usize,
+    depth: usize,
+}
+
+impl<'a> Scanner<'a> {
+    pub fn new(json: &'a str) -> Self {
+        Self {
+            json,
+            position: 0,
+            depth: 0,
+        }
+    }
+
+    /// The number of objects and arrays that are open.
+    pub fn depth(&self) -> usize {
+        self.depth
+    }
+
+    pub fn is_at_end(&self) -> bool {
+        self.position == self.json.len()
+    }
+
+    #[inline]
+    fn rest(&self) -> &'a [u8] {
+        &self.json.as_bytes()[self.position..]
+    }
+
+    #[inline]
+    pub fn peek(&self) -> Result<u8, Declined> {
+        let byte = self.json.as_bytes().get(self.position);
+        byte.copied().ok_or(Declined)
+    }
+
+    /// Consumes `byte` if it comes next.
+    #[inline]
+    fn eat(&mut self, byte: u8) -> bool {
+        let is_next = self.peek() == Ok(byte);
+        self.position += usize::from(is_next);
+        is_next
+    }
+
+    #[inline]
+    fn require(&mut self, byte: u8) -> Result<(), Declined> {
+        self.eat(byte).then_some(()).ok_or(Declined)
+    }
+
+    /// Enters an object or an array. Returns false, and leaves it again, if it is empty.
+    #[inline]
+    pub fn open(&mut self, opening: u8, closing: u8) -> Result<bool, Declined> {
+        self.require(opening)?;
+        if self.depth == NESTING_DEPTH {
+            return Err(Declined);
+        }
+        let has_items = !self.eat(closing);
+        self.depth += usize::from(has_items);
+        Ok(has_items)
+    }
+
+    /// Moves to the next member or item. Returns false, and leaves the object or array, after the last one.
+    #[inline]
+    pub fn advance(&mut self, closing: u8) -> Result<bool, Declined> {
+        if self.eat(b',') {
+            return Ok(true);
+        }
+        self.require(closing)?;
+        self.depth -= 1;
+        Ok(false)
+    }
+
+    /// Reads a member's name and the colon.
+    #[inline]
+    pub fn key(&mut self) -> Result<Text<'a>, Declined> {
+        let key = self.string()?;
+        self.require(b':')?;
+        (key.raw != RESERVED_KEY).then_some(key).ok_or(Declined)
+    }
+
+    /// Like `key`, for objects whose members have to be in the order of a tree, without duplicates.
+    #[inline]
+    pub fn sorted_key(&mut self, previous: &mut Option<Text<'a>>) -> Result<Text<'a>, Declined> {
+        let key = self.key()?;
+        match previous.replace(key) {
+            Some(previous) if !previous.precedes(key) => Err(Declined),
+            _ => Ok(key),
+        }
+    }
+
+    #[inline]
+    pub fn string(&mut self) -> Result<Text<'a>, Declined> {
+        self.require(b'"')?;
+        let (start, mut is_escaped) = (self.position, false);
+        loop {
+            self.position += unescaped_prefix(self.rest());
+            if self.eat(b'"') {
+                let raw = &self.json[start..self.position - 1];
+                return Ok(Text { raw, is_escaped });
+            }
+            self.position += unescape(self.rest()).ok_or(Declined)?.1;
+            is_escaped = true;
+        }
+    }
+
+    pub fn integer(&mut self) -> Result<i64, Declined> {
+        parse_integer(self.number()).ok_or(Declined)
+    }
+
+    fn number(&mut self) -> &'a str {
+        let start = self.position;
+        while let Ok(b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E') = self.peek() {
+            self.position += 1;
+        }
+        &self.json[start..self.position]
+    }
+
+    pub fn literal(&mut self, word: &str) -> Result<(), Declined> {
+        if !self.rest().starts_with(word.as_bytes()) {
+            return Err(Declined);
+        }
+        self.position += word.len();
+        Ok(())
+    }
+
+    /// Reads any value. Returns its text, which is exactly what printing its tree would give.
+    pub fn canonical(&mut self) -> Result<&'a str, Declined> {
+        let start = self.position;
+        self.skip()?;
+        Ok(&self.json[start..self.position])
+    }
+
+    fn skip(&mut self) -> Result<(), Declined> {
+        match self.peek()? {
+            b'{' => {
+                let (mut has_more, mut previous) = (self.open(b'{', b'}')?, None);
+                while has_more {
+                    self.sorted_key(&mut previous)?;
+                    // Most values in managed fields are empty objects, which are not worth a call.
+                    if self.depth < NESTING_DEPTH && self.rest().starts_with(b"{}") {
+                        self.position += 2;
+                    } else {
+                        self.skip()?;
+                    }
+                    has_more = self.advance(b'}')?;
+                }
+                Ok(())
+            }
+            b'[' => {
+                let mut has_more = self.open(b'[', b']')?;
+                while has_more {
+                    self.skip()?;
+                    has_more = self.advance(b']')?;
+                }
+                Ok(())
+            }
+            b'"' => self.string().map(drop),
+            b't' => self.literal("true"),
+            b'f' => self.literal("false"),
+            b'n' => self.literal("null"),
+            _ => is_canonical_number(self.number())
+                .then_some(())
+                .ok_or(Declined),
+        }
+    }
+}
+
+/// The content of a JSON string.
+#[derive(Clone, Copy)]
+pub(super) struct Text<'a> {
+    /// The text between the quotes, with its escapes.
+    pub raw: &'a str,
+    is_escaped: bool,
+}
+
+impl<'a> Text<'a> {
+    /// The string, provided that it has no escapes.
+    pub fn plain(self) -> Result<&'a str, Declined> {
+        (!self.is_escaped).then_some(self.raw).ok_or(Declined)
+    }
+
+    /// Appends the string as field `number`.
+    #[inline]
+    pub fn write(self, number: u32, out: &mut Vec<u8>) {
+        let mut rest = self.raw.as_bytes();
+        if !self.is_escaped {
+            return out.bytes(number, rest);
+        }
+        out.delimited(number, |out| {
+            loop {
+                let (plain, tail) = rest.split_at(unescaped_prefix(rest));
+                out.extend_from_slice(plain);
+                let Some((byte, length)) = unescape(tail) else {
+                    break;
+                };
+                out.push(byte);
+                rest = &tail[length..];
+            }
+        });
+    }
+
+    #[inline]
+    fn precedes(self, other: Self) -> bool {
+        if self.is_escaped || other.is_escaped {
+            self.unescaped().lt(other.unescaped())
+        } else {
+            self.raw < other.raw
+        }
+    }
+
+    fn unescaped(self) -> impl Iterator<Item = u8> {
+        let mut rest = self.raw.as_bytes();
+        std::iter::from_fn(move || {
+            let (byte, length) = unescape(rest).or_else(|| Some((*rest.first()?, 1)))?;
+            rest = &rest[length..];
+            Some(byte)
+        })
+    }
+}
+
+/// The number of bytes before the first quote, backslash or control character.
+#[inline]
+fn unescaped_prefix(bytes: &[u8]) -> usize {
+    const fn repeated(byte: u8) -> u64 {
+        u64::from_le_bytes([byte; 8])
+    }
+    let mut rest = bytes;
+    while let Some((word, tail)) = rest.split_first_chunk() {
+        // A subtraction sets the top bit of an ASCII byte if the byte is too small. Its borrow only spoils later bytes.
+        let word = u64::from_le_bytes(*word);
+        let equals = |byte: u8| (word ^ repeated(byte)).wrapping_sub(repeated(1));
+        let found = equals(b'"') | equals(b'\\') | word.wrapping_sub(repeated(b' '));
+        let found = found & !word & repeated(0x80);
+        if found != 0 {
+            return bytes.len() - rest.len() + found.trailing_zeros() as usize / 8;
+        }
+        rest = tail;
+    }
+    let is_special = |byte: &u8| matches!(byte, b'"' | b'\\' | 0..b' ');
+    bytes.len() - rest.len() + rest.iter().position(is_special).unwrap_or(rest.len())
+}
+
+/// Decodes the escape that `bytes` start with, if `serde_json` writes it like that. Returns its byte and its length.
+#[inline]
+fn unescape(bytes: &[u8]) -> Option<(u8, usize)> {
+    let byte = match *bytes.strip_prefix(b"\\")? {
+        [byte @ (b'"' | b'\\'), ..] => byte,
+        [b'b', ..] => 0x08,
+        [b't', ..] => b'\t',
+        [b'n', ..] => b'\n',
+        [b'f', ..] => 0x0c,
+        [b'r', ..] => b'\r',
+        [b'u', b'0', b'0', high @ (b'0' | b'1'), low, ..] => {
+            let low = match low {
+                b'0'..=b'9' => low - b'0',
+                b'a'..=b'f' => low - b'a' + 10,
+                _ => return None,
+            };
+            let byte = (high - b'0') * 16 + low;
+            let has_short_form = matches!(byte, 0x08 | b'\t' | b'\n' | 0x0c | b'\r');
+            return (!has_short_form).then_some((byte, 6));
+        }
+        _ => return None,
+    };
+    Some((byte, 2))
+}
+
+/// Parses an integer without a plus sign or leading zeros. `-0` is a float for `serde_json`.
+fn parse_integer(text: &str) -> Option<i64> {
+    match text.as_bytes() {
+        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => text.parse().ok(),
+        _ => None,
+    }
+}
+
+fn is_canonical_number(text: &str) -> bool {
+    parse_integer(text).is_some()
+        || serde_json::from_str::<Value>(text)
+            .and_then(|number| serde_json::to_string(&number))
+            .is_ok_and(|printed| printed == text)
+}
