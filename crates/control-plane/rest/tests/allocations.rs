@@ -1,11 +1,12 @@
 //! Checks that reading an object allocates its bytes once, and nothing else that grows with its size. Decoding it would fail
-//! this.
+//! this. Protobuf needs a few more buffers, but no allocation per field.
 
 use allocation_counter::{AllocationInfo, measure};
 use axum::Router;
 use axum::body::Body;
 use http::Request;
 use http_body_util::BodyExt as _;
+use kontiki_apimachinery::protobuf;
 use kontiki_apiserver::testing::{self, ADMIN_TOKEN};
 use kontiki_rest::{RestOptions, router};
 use serde_json::{Value, json};
@@ -25,12 +26,12 @@ fn config_map(name: &str, n_items: usize) -> Value {
     json!({"metadata": {"name": name}, "data": data})
 }
 
-/// Reads a ConfigMap. Returns the length of the response, and the allocations on this thread.
-fn read(runtime: &Runtime, router: &Router, name: &str) -> (u64, AllocationInfo) {
+/// Reads a path that starts with that of ConfigMaps. Returns the length of the response, and the allocations on this thread.
+fn read(runtime: &Runtime, router: &Router, suffix: &str, accept: &str) -> (u64, AllocationInfo) {
     let request = || {
-        Request::get(format!("/api/v1/namespaces/default/configmaps/{name}"))
+        Request::get(format!("/api/v1/namespaces/default/configmaps{suffix}"))
             .header("authorization", format!("Bearer {ADMIN_TOKEN}"))
-            .header("accept", "application/json")
+            .header("accept", accept)
             .body(Body::empty())
             .expect("the request is valid")
     };
@@ -53,12 +54,12 @@ fn read(runtime: &Runtime, router: &Router, name: &str) -> (u64, AllocationInfo)
     (n_bytes, info)
 }
 
-#[test]
-fn reading_an_object_allocates_its_bytes_once() {
+/// A server with the ConfigMaps `small` and `large`.
+fn serve() -> (Runtime, Router) {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
-        .unwrap();
+        .expect("a runtime can be built");
     let router = runtime.block_on(async {
         let server = testing::server().await;
         for (name, n_items) in [("small", SMALL_ITEMS), ("large", LARGE_ITEMS)] {
@@ -66,8 +67,36 @@ fn reading_an_object_allocates_its_bytes_once() {
         }
         router(server, RestOptions::default())
     });
-    let (small_bytes, small) = read(&runtime, &router, "small");
-    let (large_bytes, large) = read(&runtime, &router, "large");
+    (runtime, router)
+}
+
+#[test]
+fn protobuf_responses_allocate_nothing_per_field() {
+    let (runtime, router) = serve();
+    for prefix in ["/", "?fieldSelector=metadata.name%3D"] {
+        let [(small_bytes, small), (large_bytes, large)] = ["small", "large"].map(|name| {
+            read(
+                &runtime,
+                &router,
+                &format!("{prefix}{name}"),
+                protobuf::MEDIA_TYPE,
+            )
+        });
+        assert!(
+            large_bytes > 100 * small_bytes,
+            "{small_bytes} and {large_bytes}"
+        );
+        // Growing buffers and streaming take a few allocations.
+        let allowed = small.count_total + LARGE_ITEMS as u64 / 100;
+        assert!(large.count_total <= allowed, "{small:?}, then {large:?}");
+    }
+}
+
+#[test]
+fn reading_an_object_allocates_its_bytes_once() {
+    let (runtime, router) = serve();
+    let (small_bytes, small) = read(&runtime, &router, "/small", "application/json");
+    let (large_bytes, large) = read(&runtime, &router, "/large", "application/json");
     assert!(
         large_bytes > 100 * small_bytes,
         "{small_bytes} and {large_bytes}"

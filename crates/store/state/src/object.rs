@@ -44,6 +44,8 @@ pub struct Object {
     checksum: u32,
     /// The position at which `resourceVersion` is inserted, plus one; 0 before it is first needed.
     splice: AtomicU32,
+    /// The length as an item of a protobuf list; 0 before it is known.
+    protobuf_size: AtomicU32,
     typed: OnceLock<Arc<TypedValues>>,
 }
 
@@ -140,6 +142,7 @@ impl Object {
             content,
             checksum,
             splice: AtomicU32::new(0),
+            protobuf_size: AtomicU32::new(0),
             typed: OnceLock::new(),
         }
     }
@@ -152,6 +155,18 @@ impl Object {
     /// The length of `bytes`.
     pub fn size_bytes(&self) -> usize {
         self.content.size_bytes()
+    }
+
+    /// The length as an item of a protobuf list in the stored version, if a reader has remembered it.
+    pub fn protobuf_size(&self) -> Option<usize> {
+        let size_bytes = self.protobuf_size.load(Ordering::Relaxed);
+        (size_bytes > 0).then_some(size_bytes as usize)
+    }
+
+    /// Sets [`Self::protobuf_size`]. It only lives in memory.
+    pub fn remember_protobuf_size(&self, size_bytes: usize) {
+        let size_bytes = u32::try_from(size_bytes).unwrap_or(0);
+        self.protobuf_size.store(size_bytes, Ordering::Relaxed);
     }
 
     pub(crate) fn has_bytes(&self, bytes: &[u8]) -> bool {
@@ -412,6 +427,15 @@ mod tests {
             cut.json(),
             "truncated JSON must be left unchanged"
         );
+    }
+
+    #[test]
+    fn protobuf_size_belongs_to_one_revision() {
+        let object = object(r#"{"metadata":{"name":"web"}}"#);
+        assert_eq!(object.protobuf_size(), None);
+        object.remember_protobuf_size(13);
+        assert_eq!(object.protobuf_size(), Some(13));
+        assert_eq!(object.with_revision(100).protobuf_size(), None);
     }
 
     #[test]

@@ -84,10 +84,15 @@ fn pretty(value: &Value) -> Result<Vec<u8>, Status> {
     serde_json::to_vec_pretty(value).map_err(|error| Status::internal(error.to_string()))
 }
 
-/// Responds with serialized JSON, which is only parsed if the client wants another encoding.
+/// Responds with serialized JSON, which is only parsed if the client wants YAML or indentation.
 pub fn json_bytes(code: StatusCode, bytes: Bytes, encoding: Encoding) -> Response {
     if encoding.is_verbatim() {
         return buffered(code, encoding.format.content_type(), bytes, encoding.gzip);
+    }
+    if encoding.format == Format::Protobuf
+        && let Some(message) = protobuf::translate(&bytes)
+    {
+        return buffered(code, protobuf::MEDIA_TYPE, message.into(), encoding.gzip);
     }
     match parse_json(&bytes) {
         Ok(json) => value(code, &json, encoding),
@@ -96,7 +101,10 @@ pub fn json_bytes(code: StatusCode, bytes: Bytes, encoding: Encoding) -> Respons
 }
 
 pub fn to_protobuf(json: &[u8]) -> Result<Vec<u8>, Status> {
-    protobuf::encode(&parse_json(json)?).map_err(|error| protobuf_error(&error))
+    match protobuf::translate(json) {
+        Some(message) => Ok(message),
+        None => protobuf::encode(&parse_json(json)?).map_err(|error| protobuf_error(&error)),
+    }
 }
 
 pub fn parse_json(json: &[u8]) -> Result<Value, Status> {

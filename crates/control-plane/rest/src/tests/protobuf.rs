@@ -119,18 +119,44 @@ async fn lists_and_metadata_in_protobuf() {
 #[tokio::test]
 async fn long_lists_are_measured_streamed_and_compressed() {
     let client = Client::new().await;
-    for index in 0..12 {
+    for index in 0..30 {
         let object = config_map(&format!("c{index:02}"), &"x".repeat(100_000 + index));
         assert_eq!(client.post(CONFIG_MAPS, &object).await.code, 201);
     }
     let list = client.get_json(CONFIG_MAPS).await;
     let plain = client.get(CONFIG_MAPS, PROTOBUF).await;
-    assert!(plain.body.len() > 1024 * 1024);
+    assert!(plain.body.len() > 3_000_000);
     assert_eq!(plain.protobuf(), list);
     let request = as_admin("GET", CONFIG_MAPS)
         .header("accept", PROTOBUF)
         .header("accept-encoding", "gzip");
     assert_eq!(client.call(request).await.gunzip(), plain.body);
+
+    // The remembered lengths are those of whole objects, and of one revision.
+    let accept = format!("{PROTOBUF};g=meta.k8s.io;v=v1;as=PartialObjectMetadataList");
+    let partial = client.get(CONFIG_MAPS, &accept).await.protobuf();
+    assert_eq!(
+        partial["items"][29]["metadata"],
+        list["items"][29]["metadata"]
+    );
+    let (path, patch) = (format!("{CONFIG_MAPS}/c29"), r#"{"data":{"text":"y"}}"#);
+    assert_eq!(
+        client.write("PATCH", &path, MERGE_PATCH, patch).await.code,
+        200
+    );
+    let list = client.get_json(CONFIG_MAPS).await;
+    assert_eq!(client.get(CONFIG_MAPS, PROTOBUF).await.protobuf(), list);
+}
+
+#[tokio::test]
+async fn stored_pods_are_translated_without_a_tree() {
+    let client = Client::new().await;
+    client.create_pod("a").await;
+    let path = format!("{PODS}/a");
+    let stored = client.get(&path, JSON).await;
+    let expected = protobuf::encode(&stored.json()).unwrap();
+    assert_eq!(client.get(&path, PROTOBUF).await.body, expected);
+    assert_eq!(protobuf::translate(&stored.body), Some(expected));
 }
 
 /// Removes the complete frames from the front of the buffer, and returns them.

@@ -1,18 +1,24 @@
-//! Lists in protobuf. The message begins with the length of everything that follows, so a long list is encoded twice: first to
-//! measure it, then while it is sent. This costs CPU time, but the list never has to fit into memory.
+//! Lists in protobuf. The message begins with the length of everything that follows, but a list never has to fit into memory:
+//! its beginning is encoded and kept, and the rest is first measured, and then encoded while it is sent. Objects remember their
+//! lengths, so that later lists measure only those that have changed.
 
 use http::StatusCode;
 use kontiki_apimachinery::protobuf::{Encoder, write_tail};
 use kontiki_apiserver::{LazyItems, Page};
 use kontiki_base::status::Status;
 use kontiki_state::Object;
+use tokio::task::yield_now;
 
-use super::{CHUNK_BYTES, metadata, stored_size, streamed};
+use super::{CHUNK_BYTES, metadata, streamed};
+use crate::encoding::accept::Transform;
 use crate::encoding::respond::{self, Encoding, Response};
 use crate::encoding::transform::Transformer;
 
-/// Lists with fewer stored bytes are encoded once, in memory.
-const SINGLE_PASS_BYTES: usize = 1024 * 1024;
+/// The size of the beginning that is kept. It is enough for client-go's pages of 500 objects, if they are typical pods.
+const KEPT_BYTES: usize = 2 * 1024 * 1024;
+
+/// The number of objects with remembered lengths after which measuring yields.
+const OBJECTS_PER_YIELD: usize = 1024;
 
 pub(super) async fn encode(
     page: Page,
@@ -20,24 +26,27 @@ pub(super) async fn encode(
     encoding: Encoding,
 ) -> Result<Response, Status> {
     let (item, list) = message_types(&transformer)?;
-    let is_short = stored_size(&page, SINGLE_PASS_BYTES) <= SINGLE_PASS_BYTES;
-    let mut payload = Vec::new();
-    let metadata = metadata(&page);
-    Encoder::write_list_metadata(&metadata, &mut payload)
+    let mut list_metadata = Vec::new();
+    Encoder::write_list_metadata(&metadata(&page), &mut list_metadata)
         .map_err(|error| respond::protobuf_error(&error))?;
-    let mut items = ItemEncoder {
-        item,
-        transformer,
-        json: Vec::new(),
+    let mut chunks = Chunks {
+        objects: page.items.iter_lazy(),
+        items: ItemEncoder::new(item, transformer),
+        n_items: 0,
+        is_done: false,
     };
-    if is_short {
-        for object in page.items.iter_lazy() {
-            items.write(&object, &mut payload)?;
-        }
-        let mut message = Vec::with_capacity(payload.len() + 128);
-        list.write_head(payload.len(), &mut message);
-        message.append(&mut payload);
-        write_tail(&mut message);
+    let kept = chunks.beginning().await?;
+    let mut n_bytes = list_metadata.len() + kept.iter().map(Vec::len).sum::<usize>();
+    if !chunks.is_done {
+        let rest = page.items.iter_lazy();
+        n_bytes += chunks.items.measure(rest, chunks.n_items).await?;
+    }
+    let (mut head, mut tail) = (Vec::new(), Vec::new());
+    list.write_head(n_bytes, &mut head);
+    head.append(&mut list_metadata);
+    write_tail(&mut tail);
+    if chunks.is_done && kept.len() == 1 {
+        let message = [&head[..], &kept[0][..], &tail[..]].concat();
         let content_type = encoding.format.content_type();
         return Ok(respond::buffered(
             StatusCode::OK,
@@ -46,17 +55,9 @@ pub(super) async fn encode(
             encoding.gzip,
         ));
     }
-    let n_bytes = payload.len() + items.measure(page.items.iter_lazy()).await?;
-    let mut head = Vec::new();
-    list.write_head(n_bytes, &mut head);
-    head.append(&mut payload);
-    let chunks = Chunks {
-        head: Some(head),
-        objects: page.items.iter_lazy(),
-        items,
-        is_done: false,
-    };
-    Ok(streamed(chunks, n_bytes, encoding))
+    let ready = std::iter::once(head).chain(kept).map(Ok);
+    let all = ready.chain(chunks).chain([Ok(tail)]);
+    Ok(streamed(all, n_bytes, encoding))
 }
 
 /// The protobuf types of an item and of the list.
@@ -76,35 +77,109 @@ struct ItemEncoder {
 }
 
 impl ItemEncoder {
-    fn write(&mut self, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
-        self.json.clear();
-        self.transformer.write_item(object, &mut self.json);
-        self.item
-            .write_item(&respond::parse_json(&self.json)?, out)
-            .map_err(|error| respond::protobuf_error(&error))
+    fn new(item: Encoder, transformer: Transformer) -> Self {
+        Self {
+            item,
+            transformer,
+            json: Vec::new(),
+        }
     }
 
-    /// Computes the encoded size of all items. Yields between chunks, because this may take seconds.
-    async fn measure(&mut self, objects: LazyItems) -> Result<usize, Status> {
-        let (mut n_bytes, mut chunk) = (0, Vec::new());
-        for object in objects {
-            self.write(&object, &mut chunk)?;
-            if chunk.len() >= CHUNK_BYTES {
-                n_bytes += chunk.len();
-                chunk.clear();
-                tokio::task::yield_now().await;
+    /// Whether the item is the whole object in its stored version. An object only remembers the length of that form.
+    fn is_as_stored(&self, object: &Object) -> bool {
+        self.transformer.transform == Transform::Object
+            && self.transformer.kind.can_serve_as_stored(object.revision)
+    }
+
+    fn load_json(&mut self, object: &Object) {
+        self.json.clear();
+        if self.is_as_stored(object) {
+            // Messages have no fields for `apiVersion` and `kind`, so these need not be removed.
+            object.write_json(&mut self.json);
+        } else {
+            self.transformer.write_item(object, &mut self.json);
+        }
+    }
+
+    /// Encodes the current item if the translator has declined it. Returns its length.
+    fn write_from_tree(&self, out: &mut Vec<u8>) -> Result<usize, Status> {
+        let start = out.len();
+        self.item
+            .write_item(&respond::parse_json(&self.json)?, out)
+            .map_err(|error| respond::protobuf_error(&error))?;
+        Ok(out.len() - start)
+    }
+
+    fn remembered_size(&self, object: &Object) -> Option<usize> {
+        object.protobuf_size().filter(|_| self.is_as_stored(object))
+    }
+
+    fn remember_size(&self, object: &Object, size_bytes: usize) {
+        if !self.is_as_stored(object) {
+            return;
+        }
+        match object.protobuf_size() {
+            Some(remembered) => debug_assert_eq!(remembered, size_bytes, "{object:?}"),
+            None => object.remember_protobuf_size(size_bytes),
+        }
+    }
+
+    fn write(&mut self, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
+        self.load_json(object);
+        let translated = self.item.translate_item(&self.json, out);
+        let size_bytes = translated.map_or_else(|| self.write_from_tree(out), Ok)?;
+        self.remember_size(object, size_bytes);
+        Ok(())
+    }
+
+    /// Computes the encoded size of the items after the first `n_skipped`. Yields in between, because this may take seconds.
+    async fn measure(&mut self, objects: LazyItems, n_skipped: usize) -> Result<usize, Status> {
+        let (mut n_bytes, mut read_since_yield, mut scratch) = (0, 0, Vec::new());
+        for (index, object) in objects.enumerate().skip(n_skipped) {
+            if let Some(size_bytes) = self.remembered_size(&object) {
+                n_bytes += size_bytes;
+            } else {
+                self.load_json(&object);
+                let measured = self.item.measure_item(&self.json, &mut scratch);
+                let size_bytes = measured.map_or_else(|| self.write_from_tree(&mut scratch), Ok)?;
+                self.remember_size(&object, size_bytes);
+                n_bytes += size_bytes;
+                read_since_yield += object.size_bytes();
+            }
+            if read_since_yield >= CHUNK_BYTES || index.is_multiple_of(OBJECTS_PER_YIELD) {
+                read_since_yield = 0;
+                yield_now().await;
             }
         }
-        Ok(n_bytes + chunk.len())
+        Ok(n_bytes)
     }
 }
 
-/// Encodes a list as protobuf, one chunk at a time.
+/// Encodes the items of a list, one chunk at a time.
 struct Chunks {
-    head: Option<Vec<u8>>,
     objects: LazyItems,
     items: ItemEncoder,
+    /// The number of items in the chunks so far.
+    n_items: usize,
     is_done: bool,
+}
+
+impl Chunks {
+    /// Encodes chunks until they have `KEPT_BYTES` or the list ends.
+    async fn beginning(&mut self) -> Result<Vec<Vec<u8>>, Status> {
+        let (mut kept, mut n_bytes) = (Vec::new(), 0);
+        while n_bytes < KEPT_BYTES
+            && let Some(mut chunk) = self.next().transpose()?
+        {
+            if !self.is_done {
+                chunk.shrink_to_fit();
+                yield_now().await;
+            }
+            n_bytes += chunk.len();
+            kept.push(chunk);
+        }
+        Ok(kept)
+    }
 }
 
 impl Iterator for Chunks {
@@ -114,10 +189,9 @@ impl Iterator for Chunks {
         if self.is_done {
             return None;
         }
-        let mut chunk = self.head.take().unwrap_or_default();
+        let mut chunk = Vec::new();
         while chunk.len() < CHUNK_BYTES {
             let Some(object) = self.objects.next() else {
-                write_tail(&mut chunk);
                 self.is_done = true;
                 break;
             };
@@ -125,6 +199,7 @@ impl Iterator for Chunks {
                 self.is_done = true;
                 return Some(Err(status));
             }
+            self.n_items += 1;
         }
         Some(Ok(chunk))
     }
