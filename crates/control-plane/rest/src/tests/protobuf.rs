@@ -149,14 +149,67 @@ async fn long_lists_are_measured_streamed_and_compressed() {
 }
 
 #[tokio::test]
+async fn long_lists_have_the_bytes_of_the_tree_in_every_version_and_form() {
+    let client = Client::new().await;
+    let path = |version: &str| {
+        format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers")
+    };
+    for index in 0..24 {
+        let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "web"});
+        let autoscaler = json!({
+            "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler",
+            "metadata": {"name": format!("a{index:02}"), "annotations": {"text": "x".repeat(100_000)}},
+            "spec": {"scaleTargetRef": target, "maxReplicas": 3},
+        });
+        assert_eq!(client.post_json(&path("v2"), &autoscaler).await.code, 201);
+    }
+    // The stored version is v2. The other forms must neither set nor use the lengths that its objects remember.
+    let partial = ";g=meta.k8s.io;v=v1;as=PartialObjectMetadataList";
+    for _ in 0..2 {
+        for (version, form) in [("v1", ""), ("v2", partial), ("v2", "")] {
+            let path = path(version);
+            let tree = client.get(&path, &format!("{JSON}{form}")).await.json();
+            let body = client.get(&path, &format!("{PROTOBUF}{form}")).await.body;
+            assert!(body.len() > 2_400_000, "{version}{form}");
+            let is_equal = body == protobuf::encode(&tree).unwrap();
+            assert!(is_equal, "{version}{form}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn stored_pods_are_translated_without_a_tree() {
     let client = Client::new().await;
-    client.create_pod("a").await;
     let path = format!("{PODS}/a");
-    let stored = client.get(&path, JSON).await;
-    let expected = protobuf::encode(&stored.json()).unwrap();
-    assert_eq!(client.get(&path, PROTOBUF).await.body, expected);
-    assert_eq!(protobuf::translate(&stored.body), Some(expected));
+    let assert_translated = async || {
+        let stored = client.get(&path, JSON).await;
+        let expected = protobuf::encode(&stored.json()).unwrap();
+        assert_eq!(client.get(&path, PROTOBUF).await.body, expected);
+        assert_eq!(protobuf::translate(&stored.body), Some(expected));
+    };
+    client.create_pod("a").await;
+    assert_translated().await;
+
+    // A binding edits the stored text instead of serializing a tree.
+    let binding = json!({
+        "apiVersion": "v1", "kind": "Binding", "target": {"kind": "Node", "name": "n1"},
+        "metadata": {"name": "a", "annotations": {"note": "\"é\"\n"}},
+    });
+    let bound = client.post_json(&format!("{path}/binding"), &binding).await;
+    assert_eq!(bound.code, 201, "{bound:?}");
+    assert_translated().await;
+
+    let container = json!({
+        "name": "app", "image": "nginx", "imageID": "nginx", "ready": true, "restartCount": 0,
+        "state": {"running": {"startedAt": "2026-01-01T00:00:00Z"}},
+    });
+    let patch = json!({"status": {"phase": "Running", "containerStatuses": [container]}});
+    let status = format!("{path}/status");
+    let running = client
+        .write("PATCH", &status, MERGE_PATCH, patch.to_string())
+        .await;
+    assert_eq!(running.code, 200, "{running:?}");
+    assert_translated().await;
 }
 
 /// Removes the complete frames from the front of the buffer, and returns them.
