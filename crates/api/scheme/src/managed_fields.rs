@@ -5,8 +5,9 @@
 //! of a kind.
 //!
 //! `fieldset` has the set operations, `walk` and `merge` traverse trees by their schema, `entries` and `managed` decode and
-//! encode the list, and `writer` records what an update changes. `apply`, `prune` and `conflict` implement server-side apply,
-//! `duplicates` finds repeated list keys, and `versions` compares objects for managers that use another API version.
+//! encode the list, and `writer` records what an update changes. `text` writes the list of a new object without a tree. `apply`,
+//! `prune` and `conflict` implement server-side apply, `duplicates` finds repeated list keys, and `versions` compares objects for
+//! managers that use another API version.
 //!
 //! Deliberately absent: clocks (the caller passes the time), requests, the store.
 
@@ -21,6 +22,7 @@ mod merge;
 mod prune;
 mod reset;
 mod shape;
+mod text;
 mod versions;
 mod walk;
 mod writer;
@@ -29,5 +31,6 @@ pub use configuration::{ConfigurationError, merge_configuration};
 pub use duplicates::duplicate_keys;
 pub use managed::equal_ignoring_timestamps;
 pub use shape::Shape;
+pub use text::ManagedFieldsJson;
 pub use versions::Converter;
 pub use writer::FieldManager;

@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources::ResourceId;
 use kontiki_base::status::Status;
-use kontiki_state::Op;
+use kontiki_state::{Op, Snapshot};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -111,7 +111,7 @@ pub(crate) trait Plugin: Sync {
     }
 
     /// Whether it checks this request. This is called for every write, so it must be cheap and must not look at the object.
-    fn handles(&self, request: &Request<'_>) -> bool {
+    fn handles(&self, request: &Request<'_>, _: &Snapshot) -> bool {
         request.matches_any(self.matchers())
     }
 
@@ -149,9 +149,8 @@ pub(crate) trait Plugin: Sync {
 
 impl Request<'_> {
     /// Whether the request's namespace contains any object of `resource`.
-    fn has_any_in_namespace(&self, resource: &ResourceId) -> bool {
+    fn has_any_in_namespace(&self, snapshot: &Snapshot, resource: &ResourceId) -> bool {
         let namespace = &self.target.namespace;
-        let snapshot = self.server.store().snapshot();
         !namespace.is_empty()
             && snapshot
                 .list(resource, Some(namespace), None)

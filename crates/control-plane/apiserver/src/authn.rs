@@ -101,11 +101,8 @@ impl ApiServer {
             return self.authenticate(credentials);
         }
         if let Some(token) = bearer.filter(|_| first.is_err())
-            && self
-                .options()
-                .oidc
-                .refresh_keys_for(token, self.now_unix_ms())
-                .await
+            // Boxed, so that an HTTP client's future is not part of every request's.
+            && Box::pin(self.options().oidc.refresh_keys_for(token, self.now_unix_ms())).await
         {
             return self.authenticate(credentials);
         }

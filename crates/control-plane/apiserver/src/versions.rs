@@ -53,7 +53,7 @@ impl ApiServer {
         if kind.can_serve_as_stored(object.revision) {
             return Ok(object);
         }
-        let mut converted = self.to_version_all(kind, vec![object]).await?;
+        let mut converted = Box::pin(self.to_version_all(kind, vec![object])).await?;
         let none = || Status::internal("the conversion returned no object");
         converted.pop().ok_or_else(none)
     }

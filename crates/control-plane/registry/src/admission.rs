@@ -94,6 +94,11 @@ pub trait Admission: Send + Sync {
     /// Whether any plugin applies to the write. Called for every write, so it must be cheap.
     fn handles(&self, write: &Attributes<'_>) -> bool;
 
+    /// Whether a plugin may look at the managed fields of a new object. If not, the object is admitted without them.
+    fn reads_managed_fields(&self) -> bool {
+        true
+    }
+
     /// Runs the mutating phase.
     fn mutate<'a>(
         &'a self,
@@ -116,6 +121,10 @@ pub struct AdmitAll;
 
 impl Admission for AdmitAll {
     fn handles(&self, _: &Attributes<'_>) -> bool {
+        false
+    }
+
+    fn reads_managed_fields(&self) -> bool {
         false
     }
 

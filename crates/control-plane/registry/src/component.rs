@@ -13,7 +13,7 @@ use kontiki_base::status::Status;
 use kontiki_scheme::admission::Requester;
 use kontiki_scheme::deletion::{Propagation, is_finalized};
 use kontiki_scheme::kind::{Kind, Subresource};
-use kontiki_scheme::managed_fields::FieldManager;
+use kontiki_scheme::managed_fields::{FieldManager, ManagedFieldsJson};
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::{Value, json};
 
@@ -45,8 +45,17 @@ pub struct Component {
 struct Defaulted {
     kind: Kind,
     ownership: Ownership,
+    needs_tree: bool,
     input: Value,
-    output: Value,
+    output: NewObject,
+}
+
+/// A new object with its defaults.
+#[derive(Clone)]
+struct NewObject {
+    object: Value,
+    /// `None` if they are in `object`.
+    managed_fields: Option<ManagedFieldsJson>,
 }
 
 impl Component {
@@ -80,7 +89,10 @@ impl Component {
         {
             return Ok(Vec::new());
         }
-        let mut object = self.defaulted(kind, object, ownership);
+        let NewObject {
+            mut object,
+            managed_fields,
+        } = self.defaulted(kind, object, ownership);
         let name = Meta::new(&object).name().to_owned();
         // Before allocation, which would find the addresses of a Service taken by the Service itself.
         if self
@@ -113,7 +125,7 @@ impl Component {
                 .validate(&write, Some(&validated.object), &mut charges)
                 .await?;
         }
-        let ops = validated.encode()?.create();
+        let ops = validated.encode_with(managed_fields.as_ref())?.create();
         self.charges = charges;
         Ok(ops)
     }
@@ -232,35 +244,57 @@ impl Component {
     }
 
     /// Adds the type, defaults and managed fields to a new object.
-    fn defaulted(&mut self, kind: &Kind, input: Value, ownership: Ownership) -> Value {
+    fn defaulted(&mut self, kind: &Kind, input: Value, ownership: Ownership) -> NewObject {
+        let needs_tree = self.admission.reads_managed_fields();
+        // An object with a name, such as an Event, never repeats, so it is not worth the copies.
+        if !Meta::new(&input).name().is_empty() {
+            return self.new_object(kind, input, ownership, needs_tree);
+        }
         if let Some(last) = &self.last_created
-            && (&last.kind, last.ownership, &last.input) == (kind, ownership, &input)
+            && (&last.kind, last.ownership, last.needs_tree, &last.input)
+                == (kind, ownership, needs_tree, &input)
         {
             return last.output.clone();
         }
-        let mut output = input.clone();
-        output["apiVersion"] = kind.api_version().into();
-        output["kind"] = kind.kind().into();
-        kind.default(&mut output);
-        kind.complete(&mut output);
-        let now = self.registry.timestamp();
-        let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
-        match ownership {
-            Ownership::AllFields => writer.update(None, &mut output),
-            Ownership::Label(label) => {
-                let mut owned =
-                    json!({"metadata": {"labels": {label: output["metadata"]["labels"][label]}}});
-                writer.update(None, &mut owned);
-                output["metadata"]["managedFields"] = owned["metadata"]["managedFields"].take();
-            }
-        }
+        let output = self.new_object(kind, input.clone(), ownership, needs_tree);
         self.last_created = Some(Defaulted {
             kind: kind.clone(),
             ownership,
+            needs_tree,
             input,
             output: output.clone(),
         });
         output
+    }
+
+    fn new_object(
+        &self,
+        kind: &Kind,
+        mut object: Value,
+        ownership: Ownership,
+        needs_tree: bool,
+    ) -> NewObject {
+        object["apiVersion"] = kind.api_version().into();
+        object["kind"] = kind.kind().into();
+        kind.default(&mut object);
+        kind.complete(&mut object);
+        let now = self.registry.timestamp();
+        let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
+        let mut managed_fields = None;
+        match ownership {
+            Ownership::AllFields if needs_tree => writer.update(None, &mut object),
+            Ownership::AllFields => managed_fields = writer.create_detached(&mut object),
+            Ownership::Label(label) => {
+                let mut owned =
+                    json!({"metadata": {"labels": {label: object["metadata"]["labels"][label]}}});
+                writer.update(None, &mut owned);
+                object["metadata"]["managedFields"] = owned["metadata"]["managedFields"].take();
+            }
+        }
+        NewObject {
+            object,
+            managed_fields,
+        }
     }
 }
 

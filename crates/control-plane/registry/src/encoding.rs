@@ -1,5 +1,7 @@
 //! Encodes objects for the store: a key, a header with the indexed fields, and canonical JSON.
 
+mod managed_fields;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,6 +10,7 @@ use kontiki_apimachinery::size::Size;
 use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_base::status::{Reason, Status};
 use kontiki_scheme::kind::Kind;
+use kontiki_scheme::managed_fields::ManagedFieldsJson;
 use kontiki_state::{Header, Key, Object, Op, OpResult, Precondition, Revision};
 use serde_json::Value;
 
@@ -32,6 +35,14 @@ pub struct Encoded {
 impl Validated {
     /// Fails if the object is too large or too deep for the store.
     pub fn encode(self) -> Result<Encoded, Status> {
+        self.encode_with(None)
+    }
+
+    /// Like [`Self::encode`], for a new object whose managed fields may have been kept beside it.
+    pub fn encode_with(
+        self,
+        managed_fields: Option<&ManagedFieldsJson>,
+    ) -> Result<Encoded, Status> {
         if Size::measure(&self.object).depth > MAX_STORED_DEPTH {
             let message = format!("the object would be nested deeper than {MAX_STORED_DEPTH}");
             return Err(Status::bad_request(message));
@@ -40,7 +51,11 @@ impl Validated {
             key_of(&self.kind, &self.object),
             header_of(&self.kind, &self.object),
         );
-        let encoded = Encoded::new(key, header, canonical_json(self.object))?;
+        let bytes = match managed_fields {
+            Some(entries) => managed_fields::canonical_json_with(self.object, entries),
+            None => canonical_json(self.object),
+        };
+        let encoded = Encoded::new(key, header, bytes)?;
         Ok(Encoded {
             claims: self.claims,
             ..encoded
@@ -165,13 +180,17 @@ pub fn header_of(kind: &Kind, object: &Value) -> Header {
 
 /// Compact JSON without `metadata.resourceVersion`. Equal objects give equal bytes, because `serde_json` sorts keys.
 pub(crate) fn canonical_json(mut object: Value) -> Bytes {
+    remove_unstored_metadata(&mut object);
+    let mut bytes = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
+    serde_json::to_writer(&mut bytes, &object).expect("writing a JSON tree to memory cannot fail");
+    bytes.into()
+}
+
+fn remove_unstored_metadata(object: &mut Value) {
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
         metadata.remove("selfLink");
     }
-    let mut bytes = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
-    serde_json::to_writer(&mut bytes, &object).expect("writing a JSON tree to memory cannot fail");
-    bytes.into()
 }
 
 #[cfg(test)]

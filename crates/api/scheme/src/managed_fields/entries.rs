@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::fieldset::FieldSet;
 use super::managed::{self, MAX_UPDATE_MANAGERS, Managed, ManagerKey};
+use super::reset::system_metadata;
 use super::walk::Comparison;
 
 #[derive(Debug, Default)]
@@ -40,6 +41,26 @@ impl Entries {
     pub(crate) fn forget(&mut self, versions: &BTreeSet<String>) {
         self.0
             .retain(|entry| version_of(entry).is_none_or(|version| !versions.contains(version)));
+    }
+
+    /// Records changes that leave their manager with the same set of fields, as most status updates do: its entry only gets a new
+    /// time, and is not decoded. Returns false, and does nothing, for any other changes.
+    pub(crate) fn renew(&mut self, key: &ManagerKey, changes: &Comparison, time: &str) -> bool {
+        let Some(idx) = self.0.iter().position(|entry| belongs_to(entry, key)) else {
+            return false;
+        };
+        let tree = &self.0[idx]["fieldsV1"];
+        let is_same_set = !changes.changed.is_empty()
+            && changes.changed.is_within(tree)
+            && !changes.removed.intersects(tree)
+            && !system_metadata().intersects(tree);
+        if is_same_set {
+            let mut entry = self.0.remove(idx);
+            entry["time"] = time.into();
+            self.release(&key.api_version, changes);
+            self.0.push(entry);
+        }
+        is_same_set
     }
 
     /// Removes the changed fields from all managers of a version, and drops managers that then own nothing.
@@ -102,4 +123,74 @@ fn belongs_to(entry: &Value, key: &ManagerKey) -> bool {
         && text("manager") == key.manager
         && text("subresource") == key.subresource
         && (is_apply || text("apiVersion") == key.api_version)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    const PATHS: [&[&str]; 4] = [
+        &["status"],
+        &["status", "phase"],
+        &["status", "podIP"],
+        &["metadata", "uid"],
+    ];
+
+    /// The paths whose bits are set in `mask`.
+    fn subset(mask: usize) -> FieldSet {
+        let chosen = (0..PATHS.len()).filter(|idx| mask & (1 << idx) != 0);
+        FieldSet::from_paths(&chosen.map(|idx| PATHS[idx]).collect::<Vec<_>>())
+    }
+
+    fn key(manager: &str) -> ManagerKey {
+        ManagerKey {
+            manager: manager.to_owned(),
+            is_apply: false,
+            api_version: "v1".to_owned(),
+            subresource: "status".to_owned(),
+        }
+    }
+
+    fn managed(fields: FieldSet, time: &str) -> Managed {
+        Managed {
+            fields,
+            api_version: "v1".to_owned(),
+            time: Some(time.to_owned()),
+        }
+    }
+
+    fn sorted(entries: Entries) -> Value {
+        let mut entries = entries.finish();
+        managed::sort(&mut entries);
+        json!(entries)
+    }
+
+    #[test]
+    fn renewing_an_entry_equals_releasing_and_granting_its_fields() {
+        let mut n_renewed = 0;
+        for bits in 0..1 << 12 {
+            let (own, changed, removed) = (bits & 15, (bits >> 4) & 15, bits >> 8);
+            let stored = || {
+                Entries::stored(vec![
+                    managed::encode_entry(key("kubelet"), managed(subset(own), "t1")),
+                    managed::encode_entry(key("other"), managed(subset(0b0110), "t2")),
+                ])
+            };
+            let changes = Comparison {
+                removed: subset(removed),
+                changed: subset(changed),
+            };
+            let (mut renewed, mut expected) = (stored(), stored());
+            if renewed.renew(&key("kubelet"), &changes, "t3") {
+                n_renewed += 1;
+                expected.release("v1", &changes);
+                let owned = changes.changed.difference(system_metadata());
+                expected.grant(key("kubelet"), managed(owned, "t3"));
+            }
+            assert_eq!(sorted(renewed), sorted(expected), "{bits:012b}");
+        }
+        assert!(n_renewed > 0);
+    }
 }

@@ -182,6 +182,13 @@ impl FieldSet {
         self.children.get(element)
     }
 
+    /// The child for a field. This searches instead of allocating an element, so it is only for the small sets of ignored fields.
+    pub(crate) fn field(&self, name: &str) -> Option<&Node> {
+        self.children
+            .iter()
+            .find_map(|(element, node)| (element.field_name() == Some(name)).then_some(node))
+    }
+
     /// Whether the element itself is a member here.
     pub(crate) fn has(&self, element: &Element) -> bool {
         self.get(element).is_some_and(|node| node.member)
@@ -295,10 +302,7 @@ impl FieldSet {
             return false;
         };
         let overlap = |node: &Node, other_node: &Value| {
-            let is_member =
-                |fields: &Map<String, Value>| fields.is_empty() || fields.contains_key(".");
-            (node.member && other_node.as_object().is_some_and(is_member))
-                || node.below.intersects(other_node)
+            (node.member && is_member(other_node)) || node.below.intersects(other_node)
         };
         if self.children.len() <= tree.len() {
             (self.children.iter()).any(|(element, node)| {
@@ -310,6 +314,15 @@ impl FieldSet {
                 (self.children.get(name.as_str())).is_some_and(|node| overlap(node, other_node))
             })
         }
+    }
+
+    /// Whether all paths of this set are in a `fieldsV1` tree, without decoding the tree.
+    pub(crate) fn is_within(&self, tree: &Value) -> bool {
+        self.children.iter().all(|(element, node)| {
+            tree.get(element.0.as_str()).is_some_and(|subtree| {
+                (!node.member || is_member(subtree)) && node.below.is_within(subtree)
+            })
+        })
     }
 
     /// Returns this set with additional members: the inner nodes for which `is_named` is true. `at` is the caller's position,
@@ -388,6 +401,12 @@ impl FieldSet {
         }
         Some(Self { children })
     }
+}
+
+/// Whether the root of a `fieldsV1` subtree itself belongs to the set.
+fn is_member(tree: &Value) -> bool {
+    tree.as_object()
+        .is_some_and(|fields| fields.is_empty() || fields.contains_key("."))
 }
 
 #[cfg(test)]

@@ -168,7 +168,7 @@ fn added_fields(shape: Shape<'_>, value: &Value) -> Map<String, Value> {
     out
 }
 
-fn is_zero(value: &Value) -> bool {
+pub(crate) fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
         Value::Number(number) => number.as_f64() == Some(0.0),
@@ -176,11 +176,6 @@ fn is_zero(value: &Value) -> bool {
         Value::Object(fields) => fields.is_empty(),
         _ => false,
     }
-}
-
-fn ignored_at<'a>(ignored: Option<&'a FieldSet>, name: &str) -> Option<&'a Node> {
-    let ignored = ignored.filter(|set| !set.is_empty())?;
-    ignored.get(&Element::field(name))
 }
 
 fn compare_at(
@@ -240,7 +235,7 @@ fn compare_fields(
     let added = new.keys().filter(|name| !old.contains_key(*name));
     let mut out = Difference::default();
     for name in old.keys().chain(added) {
-        let ignored = ignored_at(ignored, name);
+        let ignored = ignored.and_then(|set| set.field(name));
         if ignored.is_some_and(|node| node.member) {
             continue;
         }

@@ -98,12 +98,29 @@ impl<'a> FieldManager<'a> {
 
     /// Updates the managed fields of `new` for a create (without `live`), an update or a patch.
     pub fn update(&self, live: Option<&Value>, new: &mut Value) {
-        let Some(mut entries) = self.entries(live, new) else {
+        let Some(entries) = self.entries(live, new) else {
             return;
         };
         if live.is_none() && entries.is_empty() {
             return self.create(new);
         }
+        self.track(live, new, entries);
+    }
+
+    /// Like [`Self::update`] for a `new` without entries of its own, but moves the entries out of `live` instead of copying them.
+    pub fn update_consuming(&self, mut live: Value, new: &mut Value) {
+        let stored = live
+            .get_mut("metadata")
+            .and_then(|metadata| metadata.get_mut("managedFields")?.as_array_mut())
+            .map(std::mem::take)
+            .unwrap_or_default();
+        if !stored.is_empty() {
+            self.track(Some(&live), new, Entries::stored(stored));
+        }
+    }
+
+    /// Records the differences between two objects in `entries`, and puts these into `new`.
+    fn track(&self, live: Option<&Value>, new: &mut Value, mut entries: Entries) {
         let changes = walk::compare(self.shape(), live, new, self.reset());
         if !changes.is_empty() {
             self.release_in_other_versions(live, new, &mut entries);
@@ -173,11 +190,15 @@ impl<'a> FieldManager<'a> {
 
     /// Gives the changed fields to this manager, and removes them from the others that use the same API version.
     pub(crate) fn record(&self, changes: Comparison, entries: &mut Entries) {
+        let key = self.key(false);
+        if entries.renew(&key, &changes, self.time) {
+            return;
+        }
         entries.release(self.kind.api_version(), &changes);
         let mut owned = changes.changed;
         owned.remove_all(system_metadata());
         if !owned.is_empty() {
-            entries.grant(self.key(false), self.managed(owned));
+            entries.grant(key, self.managed(owned));
         }
     }
 }

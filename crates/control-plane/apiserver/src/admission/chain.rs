@@ -1,5 +1,6 @@
 //! The list of admission plugins, and the two phases that run them.
 
+use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_scheme::admission::Requester;
 use serde_json::Value;
@@ -72,7 +73,7 @@ impl Request<'_> {
         effects: &mut Effects,
     ) -> Result<(), Status> {
         loop {
-            for (name, plugin) in PLUGINS.iter().filter(|(_, plugin)| plugin.handles(self)) {
+            for (name, plugin) in self.plugins() {
                 let admitted = plugin.mutate(self, new, effects).await;
                 self.flush_annotations(effects);
                 admitted.inspect_err(|error| log_rejection(name, error))?;
@@ -104,7 +105,7 @@ impl Request<'_> {
         new: Option<&Value>,
         effects: &mut Effects,
     ) -> Result<(), Status> {
-        for (name, plugin) in PLUGINS.iter().filter(|(_, plugin)| plugin.handles(self)) {
+        for (name, plugin) in self.plugins() {
             let admitted = plugin.validate(self, new, effects).await;
             self.flush_annotations(effects);
             admitted.inspect_err(|error| log_rejection(name, error))?;
@@ -127,7 +128,33 @@ impl Request<'_> {
     }
 
     pub(super) fn is_handled(&self) -> bool {
-        PLUGINS.iter().any(|(_, plugin)| plugin.handles(self))
+        self.plugins().next().is_some()
+    }
+
+    /// The plugins that handle this request. Those that are skipped share one snapshot. After a plugin has run, the search goes on
+    /// with a new one: the plugin may have waited for this replica to catch up, and later ones must see what has arrived.
+    fn plugins(&self) -> HandlingPlugins<'_> {
+        HandlingPlugins {
+            request: self,
+            remaining: PLUGINS.iter(),
+        }
+    }
+}
+
+struct HandlingPlugins<'a> {
+    request: &'a Request<'a>,
+    remaining: std::slice::Iter<'static, (&'static str, &'static dyn Plugin)>,
+}
+
+impl Iterator for HandlingPlugins<'_> {
+    type Item = (&'static str, &'static dyn Plugin);
+
+    fn next(&mut self) -> Option<Self::Item> {
+        let request = self.request;
+        let snapshot = request.server.store().snapshot();
+        self.remaining
+            .find(|(_, plugin)| plugin.handles(request, &snapshot))
+            .copied()
     }
 }
 
@@ -136,6 +163,19 @@ fn log_rejection(plugin: &str, message: &Status) {
 }
 
 impl ApiServer {
+    /// Whether the cluster has admission webhooks or policies. Only these are shown whole objects, with their managed fields.
+    pub(crate) fn has_dynamic_admission(&self) -> bool {
+        let snapshot = self.store().snapshot();
+        [
+            resources::MUTATING_ADMISSION_POLICY_BINDINGS,
+            resources::MUTATING_WEBHOOK_CONFIGURATIONS,
+            resources::VALIDATING_ADMISSION_POLICY_BINDINGS,
+            resources::VALIDATING_WEBHOOK_CONFIGURATIONS,
+        ]
+        .into_iter()
+        .any(|resource| snapshot.count(resource) > 0)
+    }
+
     /// Admission of a POST to the subresources `binding`, `eviction` and `token`. Returns the warnings.
     pub(crate) async fn admit_action(
         &self,

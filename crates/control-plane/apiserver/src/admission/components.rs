@@ -67,6 +67,10 @@ impl Admission for ApiServer {
             .is_handled()
     }
 
+    fn reads_managed_fields(&self) -> bool {
+        self.has_dynamic_admission()
+    }
+
     fn mutate<'a>(
         &'a self,
         write: &'a Attributes<'a>,

@@ -4,6 +4,7 @@
 
 use kontiki_base::resources;
 use kontiki_base::status::Status;
+use kontiki_state::Snapshot;
 use serde_json::Value;
 
 use super::{OperationMatcher, Plugin, Request};
@@ -15,7 +16,7 @@ impl Plugin for DenyServiceExternalIps {
         const { &[OperationMatcher::write(resources::SERVICES)] }
     }
 
-    fn handles(&self, request: &Request<'_>) -> bool {
+    fn handles(&self, request: &Request<'_>, _: &Snapshot) -> bool {
         request.matches_any(self.matchers()) && !request.server.options().allow_service_external_ips
     }
 

@@ -7,6 +7,7 @@ use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_policy::limit_ranger;
 use kontiki_scheme::kind::Subresource;
+use kontiki_state::Snapshot;
 use serde_json::Value;
 
 use super::{OperationMatcher, Plugin, Request};
@@ -25,9 +26,9 @@ impl Plugin for LimitRanger {
         }
     }
 
-    fn handles(&self, request: &Request<'_>) -> bool {
+    fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         request.matches_any(self.matchers())
-            && request.has_any_in_namespace(resources::LIMIT_RANGES)
+            && request.has_any_in_namespace(snapshot, resources::LIMIT_RANGES)
     }
 
     fn mutate_sync(&self, request: &Request<'_>, new: &mut Value) -> Result<(), Status> {

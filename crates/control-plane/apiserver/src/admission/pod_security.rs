@@ -10,6 +10,7 @@ use kontiki_base::resources::{self, ResourceId};
 use kontiki_base::status::Status;
 use kontiki_policy::pod_security::{Level, PodView, Policy, Standard, Violations, evaluate};
 use kontiki_scheme::kind::Subresource;
+use kontiki_state::Snapshot;
 use serde_json::Value;
 
 use super::{Effects, Operation, Plugin, Request};
@@ -34,16 +35,18 @@ const TEMPLATES: [(&ResourceId, &str); 8] = [
 pub(super) struct PodSecurity;
 
 impl Plugin for PodSecurity {
-    fn handles(&self, request: &Request<'_>) -> bool {
+    fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         if !matches!(request.operation, Operation::Create | Operation::Update) {
             return false;
         }
         let subresource = request.target.subresource;
         match request.target.kind.resource() {
             resources::NAMESPACES => subresource.is_none(),
-            resources::PODS => !is_ignored(subresource) && has_policy(request),
+            resources::PODS => !is_ignored(subresource) && has_policy(request, snapshot),
             resource => {
-                subresource.is_none() && template_pointer(resource).is_some() && has_policy(request)
+                subresource.is_none()
+                    && template_pointer(resource).is_some()
+                    && has_policy(request, snapshot)
             }
         }
     }
@@ -85,8 +88,7 @@ fn is_ignored(subresource: Option<Subresource>) -> bool {
 }
 
 /// Only needs the labels in the stored header, so the namespace is not decoded.
-fn has_policy(request: &Request<'_>) -> bool {
-    let snapshot = request.server.store().snapshot();
+fn has_policy(request: &Request<'_>, snapshot: &Snapshot) -> bool {
     let namespace = snapshot.find(resources::NAMESPACES, "", &request.target.namespace);
     namespace.is_some_and(|namespace| {
         let mut labels = namespace.header.labels.iter();

@@ -16,7 +16,7 @@ use kontiki_base::resources;
 use kontiki_base::status::{Cause, Reason, Status};
 use kontiki_cel::admission;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::Object;
+use kontiki_state::{Object, Snapshot};
 pub(super) use mutating::MutatingPolicies;
 pub(super) use param_access::ParamAccess;
 use policy::Policy;
@@ -45,13 +45,8 @@ const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_
 pub(super) struct Policies;
 
 impl Plugin for Policies {
-    fn handles(&self, request: &Request<'_>) -> bool {
-        request
-            .server
-            .store()
-            .snapshot()
-            .count(resources::VALIDATING_ADMISSION_POLICY_BINDINGS)
-            > 0
+    fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
+        snapshot.count(resources::VALIDATING_ADMISSION_POLICY_BINDINGS) > 0
             && !matching::is_exempt(request)
     }
 

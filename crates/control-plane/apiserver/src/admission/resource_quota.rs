@@ -18,7 +18,7 @@ use kontiki_kinds::core::resource_quota;
 use kontiki_policy::quota;
 use kontiki_policy::quota::{Change, OwnedSubject};
 use kontiki_scheme::kind::Subresource;
-use kontiki_state::{Object, Op};
+use kontiki_state::{Object, Op, Snapshot};
 use serde_json::{Value, json};
 
 use super::{Effects, Operation, Plugin, Request};
@@ -26,7 +26,7 @@ use super::{Effects, Operation, Plugin, Request};
 pub(super) struct ResourceQuotas;
 
 impl Plugin for ResourceQuotas {
-    fn handles(&self, request: &Request<'_>) -> bool {
+    fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         let resource = request.target.kind.resource();
         let counts = match (request.operation, request.target.subresource) {
             (Operation::Create, None) => {
@@ -40,7 +40,7 @@ impl Plugin for ResourceQuotas {
             (Operation::Update, Some(Subresource::Resize)) => resource == resources::PODS,
             _ => false,
         };
-        counts && request.has_any_in_namespace(resources::RESOURCE_QUOTAS)
+        counts && request.has_any_in_namespace(snapshot, resources::RESOURCE_QUOTAS)
     }
 
     fn validate<'a>(

@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use kontiki_base::resources::{self, ResourceId};
 use kontiki_base::status::Status;
+use kontiki_state::Snapshot;
 use serde_json::Value;
 
 use super::{Effects, Operation, Plugin, Request, matching};
@@ -43,13 +44,17 @@ fn configurations(request: &Request<'_>, resource: &ResourceId) -> Vec<Arc<Confi
         .collect()
 }
 
-fn has_any(request: &Request<'_>, resource: &ResourceId) -> bool {
-    request.server.store().snapshot().count(resource) > 0 && !matching::is_exempt(request)
+fn has_any(request: &Request<'_>, snapshot: &Snapshot, resource: &ResourceId) -> bool {
+    snapshot.count(resource) > 0 && !matching::is_exempt(request)
 }
 
 impl Plugin for Mutating {
-    fn handles(&self, request: &Request<'_>) -> bool {
-        has_any(request, resources::MUTATING_WEBHOOK_CONFIGURATIONS)
+    fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
+        has_any(
+            request,
+            snapshot,
+            resources::MUTATING_WEBHOOK_CONFIGURATIONS,
+        )
     }
 
     fn mutate<'a>(
@@ -113,8 +118,12 @@ async fn mutate(
 }
 
 impl Plugin for Validating {
-    fn handles(&self, request: &Request<'_>) -> bool {
-        has_any(request, resources::VALIDATING_WEBHOOK_CONFIGURATIONS)
+    fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
+        has_any(
+            request,
+            snapshot,
+            resources::VALIDATING_WEBHOOK_CONFIGURATIONS,
+        )
     }
 
     fn validate<'a>(

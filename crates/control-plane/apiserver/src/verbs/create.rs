@@ -5,6 +5,7 @@ use kontiki_base::resources;
 use kontiki_base::status::{Reason, Status};
 use kontiki_registry::{Validated, is_service};
 use kontiki_scheme::kind::{Review, Subresource};
+use kontiki_scheme::managed_fields::ManagedFieldsJson;
 use kontiki_state::{Op, OpResult};
 use serde_json::Value;
 
@@ -46,12 +47,17 @@ impl ApiServer {
     ) -> Result<WriteResponse, Status> {
         self.authorize(context, "create", target).await?;
         context.audit.record_request(&body.value);
+        // Rare branches are boxed, so that they do not add to the size of every create's future.
         match target.subresource {
             None => {}
-            Some(Subresource::Binding) => return self.bind(context, target, body, options).await,
-            Some(Subresource::Eviction) => return self.evict(context, target, body, options).await,
+            Some(Subresource::Binding) => {
+                return Box::pin(self.bind(context, target, body, options)).await;
+            }
+            Some(Subresource::Eviction) => {
+                return Box::pin(self.evict(context, target, body, options)).await;
+            }
             Some(Subresource::Token) => {
-                return self.request_token(context, target, body, options).await;
+                return Box::pin(self.request_token(context, target, body, options)).await;
             }
             Some(_) => {
                 let message = "the server does not allow this method on the requested resource";
@@ -63,7 +69,7 @@ impl ApiServer {
         }
         self.check_item_count(target, &target.kind, &body.value)?;
         if let Some(Review::Binding) = target.kind.review() {
-            return self.bind_by_name(context, target, body, options).await;
+            return Box::pin(self.bind_by_name(context, target, body, options)).await;
         }
         if let Some(review) = target.kind.review() {
             return Box::pin(self.review(context, target, review, body, options)).await;
@@ -73,12 +79,24 @@ impl ApiServer {
         match_namespace(target, &mut object)?;
         target.kind.try_default(&mut object)?;
         let (manager, now) = (field_manager(context, options), self.now_rfc3339());
-        self.writer(target, &manager, &now)
-            .update(None, &mut object);
+        let writer = self.writer(target, &manager, &now);
+        let managed_fields = if self.has_dynamic_admission() {
+            writer.update(None, &mut object);
+            None
+        } else {
+            writer.create_detached(&mut object)
+        };
         target.kind.to_stored(&mut object);
         let unknown = warnings.clone();
         let answer = self
-            .create_object(context, target, object, options, &mut warnings)
+            .create_object(
+                context,
+                target,
+                object,
+                managed_fields.as_ref(),
+                options,
+                &mut warnings,
+            )
             .await
             .map_err(|refused| refused.with_warnings(&unknown))?;
         Ok(WriteResponse::created(
@@ -87,12 +105,14 @@ impl ApiServer {
         ))
     }
 
-    /// Admits, validates and stores a new object. Its defaults and managed fields are set already.
+    /// Admits, validates and stores a new object. Its defaults are set already, and so are its managed fields unless they
+    /// are passed beside it.
     pub(crate) async fn create_object(
         &self,
         context: &Context,
         target: &Target,
         mut object: Value,
+        managed_fields: Option<&ManagedFieldsJson>,
         options: &WriteOptions,
         warnings: &mut Vec<String>,
     ) -> Result<ResponseObject, Status> {
@@ -124,7 +144,9 @@ impl ApiServer {
         self.authorize_content(context, target, Operation::Create(&object))?;
         let revision = Meta::new(&object).get("resourceVersion");
         let revision = revision.filter(|_| options.dry_run).cloned();
-        let answer = self.name_and_store(&request, object, warnings).await?;
+        let answer = self
+            .name_and_store(&request, object, managed_fields, warnings)
+            .await?;
         Ok(echo(answer, "resourceVersion", revision))
     }
 
@@ -134,6 +156,7 @@ impl ApiServer {
         &self,
         request: &Request<'_>,
         mut object: Value,
+        managed_fields: Option<&ManagedFieldsJson>,
         warnings: &mut Vec<String>,
     ) -> Result<ResponseObject, Status> {
         let (context, target) = (request.context, request.target);
@@ -163,7 +186,10 @@ impl ApiServer {
             }
             self.fill_token_secret(context, target, &mut validated.object)
                 .await?;
-            match self.store_new(request, validated, effects.ops).await? {
+            match self
+                .store_new(request, validated, managed_fields, effects.ops)
+                .await?
+            {
                 Attempt::Created(answer) => return Ok(answer),
                 Attempt::NameTaken(status) if !generates => return Err(status),
                 Attempt::NameTaken(_) => {
@@ -190,10 +216,15 @@ impl ApiServer {
         &self,
         request: &Request<'_>,
         object: Validated,
+        managed_fields: Option<&ManagedFieldsJson>,
         admission_ops: Vec<Op>,
     ) -> Result<Attempt, Status> {
         let target = request.target;
-        let encoded = self.encode(&target.kind, object).await?;
+        let encoded = match managed_fields {
+            // Only built-in kinds have these, and they need no conversion.
+            Some(_) => object.encode_with(managed_fields)?,
+            None => Box::pin(self.encode(&target.kind, object)).await?,
+        };
         let named = Target {
             name: encoded.key().name.to_string(),
             ..target.clone()

@@ -20,8 +20,11 @@ impl ApiServer {
         options: &GetOptions,
     ) -> Result<ResponseObject, Status> {
         self.authorize(context, "get", target).await?;
+        // Rare branches are boxed, so that they do not add to the size of every read's future.
         if target.kind.is_virtual() {
-            return Ok(ResponseObject::Object(self.get_computed(target).await?));
+            return Ok(ResponseObject::Object(
+                Box::pin(self.get_computed(target)).await?,
+            ));
         }
         match ReadConsistency::parse(options.resource_version.as_deref())? {
             ReadConsistency::Linearizable => self.read_barrier(context).await?,
@@ -29,13 +32,13 @@ impl ApiServer {
             ReadConsistency::AtLeast(revision) => self.wait_revision(revision).await?,
         }
         let object = match self.find(target) {
-            None => self.node_lease(target).await,
+            None => Box::pin(self.node_lease(target)).await,
             stored => stored,
         };
         let object = object.ok_or_else(|| not_found(target))?;
         match target.subresource {
             Some(Subresource::Scale) => Ok(ResponseObject::Rendered(
-                self.scale_of(&target.kind, &object).await?,
+                Box::pin(self.scale_of(&target.kind, &object)).await?,
             )),
             _ => {
                 let object = self.to_version(&target.kind, object).await?;

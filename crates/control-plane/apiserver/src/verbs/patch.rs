@@ -217,7 +217,7 @@ impl ApiServer {
             .apply(None, config, true)?;
         self.apply_defaults(target, &target.kind, &mut new)?;
         target.kind.to_stored(&mut new);
-        self.create_object(context, target, new, options, warnings)
+        self.create_object(context, target, new, None, options, warnings)
             .await
     }
 

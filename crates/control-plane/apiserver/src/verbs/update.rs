@@ -109,7 +109,7 @@ impl ApiServer {
         self.writer(target, manager, &now).update(None, &mut object);
         target.kind.to_stored(&mut object);
         let created = self
-            .create_object(context, target, object, options, warnings)
+            .create_object(context, target, object, None, options, warnings)
             .await;
         match created {
             // Someone else has just created it, so it can be updated.

@@ -95,7 +95,7 @@ impl Component {
         let now = self.registry.timestamp();
         FieldManager::new(&pod::KIND, self.actor.field_manager(), &now)
             .with_subresource(STATUS)
-            .update(Some(&old), &mut new);
+            .update_consuming(old, &mut new);
         Ok(encode_status(stored, members, &new)?.update(stored.revision))
     }
 

@@ -1,8 +1,9 @@
 //! Validation of components' writes, and of updates to objects that are stored although they are invalid.
 
+use futures::future::BoxFuture;
 use kontiki_base::resources::PODS;
 use kontiki_base::status::Reason;
-use kontiki_kinds::core::{namespace, pod};
+use kontiki_kinds::core::{event, namespace, pod};
 use kontiki_state::{Command, OpResult, Proposal, State};
 
 use super::*;
@@ -175,4 +176,89 @@ fn container_restart_is_validated_against_the_restart_policy() {
         let result = Cluster::with_pod(pod).report(status(json!({"running": {}})));
         assert_eq!(result.is_ok(), is_valid, "{policy}: {result:?}");
     }
+}
+
+/// Stands for a webhook, which has to see the managed fields.
+struct ExpectsManagedFields;
+
+impl Admission for ExpectsManagedFields {
+    fn handles(&self, _: &Attributes<'_>) -> bool {
+        true
+    }
+
+    fn mutate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        new: &'a mut Value,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        assert!(Meta::new(new).has_managed_fields());
+        Box::pin(async { Ok(()) })
+    }
+
+    fn validate<'a>(
+        &'a self,
+        _: &'a Attributes<'a>,
+        _: Option<&'a Value>,
+        _: &'a mut Vec<Op>,
+    ) -> BoxFuture<'a, Result<(), Status>> {
+        Box::pin(async { Ok(()) })
+    }
+}
+
+/// Creates the objects with managed fields as text and as a tree, and returns how many were accepted.
+fn assert_same_creates(kind: &Kind, objects: impl IntoIterator<Item = Value>) -> usize {
+    let cluster = Cluster::with_pod(valid_pod());
+    let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());
+    with_tree.admission = Arc::new(ExpectsManagedFields);
+    let mut n_accepted = 0;
+    for object in objects {
+        let [text, tree] = [&mut with_text, &mut with_tree].map(|writer| {
+            ready(writer.create(kind, object.clone(), Ownership::AllFields))
+                .map_err(|status| status.message)
+        });
+        assert_eq!(text, tree, "{object}");
+        n_accepted += usize::from(text.is_ok_and(|ops| ops.len() == 1));
+    }
+    n_accepted
+}
+
+#[test]
+fn events_have_the_same_bytes_with_managed_fields_as_text() {
+    let optional = [
+        ("type", json!("Warning")),
+        ("reason", json!("")),
+        (
+            "message",
+            json!("\",\"metadata\":{\"name\":\"x\"}\\\n\u{0}é"),
+        ),
+        ("count", json!(3)),
+        ("firstTimestamp", json!("2026-01-01T00:00:00Z")),
+        ("source", json!({"component": "kubelet", "host": "n\"1"})),
+        ("reportingComponent", json!("kubelet")),
+        ("related", json!({"kind": "Node", "name": "n1"})),
+        // This one makes the Event invalid.
+        ("involvedObject", json!({"namespace": "other"})),
+    ];
+    let n_events = 1_usize << optional.len();
+    let events = (0..n_events).map(|mask| {
+        let mut event = json!({"metadata": {"name": "web.1", "namespace": "default"},
+            "involvedObject": {"kind": "Pod", "namespace": "default", "name": "web"}});
+        for (idx, (field, value)) in optional.iter().enumerate() {
+            if mask & (1 << idx) != 0 {
+                event[*field] = value.clone();
+            }
+        }
+        event
+    });
+    assert_eq!(assert_same_creates(&event::KIND, events), n_events / 2);
+}
+
+#[test]
+fn replicas_have_the_same_bytes_with_managed_fields_as_text() {
+    let replica = |image: &str| {
+        json!({"metadata": {"generateName": "web-", "namespace": "default"},
+            "spec": {"containers": [{"name": "c", "image": image}]}})
+    };
+    let replicas = ["a", "a", "b"].map(replica);
+    assert_eq!(assert_same_creates(&pod::KIND, replicas), 3);
 }

@@ -14,7 +14,7 @@ use kontiki_base::resources;
 use kontiki_base::status::{Cause, Reason, Status};
 use kontiki_cel::{Variables, admission};
 use kontiki_scheme::kind::Kind;
-use kontiki_state::Object;
+use kontiki_state::{Object, Snapshot};
 use serde_json::Value;
 
 use super::super::expressions::VariableSource;
@@ -36,8 +36,7 @@ const MAX_REPORTED: usize = 20;
 pub(in crate::admission) struct MutatingPolicies;
 
 impl Plugin for MutatingPolicies {
-    fn handles(&self, request: &Request<'_>) -> bool {
-        let snapshot = request.server.store().snapshot();
+    fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         snapshot.count(resources::MUTATING_ADMISSION_POLICY_BINDINGS) > 0
             && !matching::is_exempt(request)
     }
