@@ -29,9 +29,14 @@ pub(crate) async fn handle(
         Err(status) => return respond::status(&status),
     };
     let parsed = reparsed.as_ref().unwrap_or(parsed);
-    dispatch(state, parsed, context, request)
-        .await
-        .unwrap_or_else(|status| respond::status(&status))
+    let result = match &parsed.route {
+        Route::Resource(resource) => {
+            resource::serve(state, resource, parsed, context, request).await
+        }
+        // Boxed, so that these rarer routes do not add to the size of every request's future.
+        _ => Box::pin(serve_non_resource(state, parsed, context, request)).await,
+    };
+    result.unwrap_or_else(|status| respond::status(&status))
 }
 
 /// An unknown path may belong to a CRD that was just created and that this replica has not applied yet. In that case, catches up
@@ -56,16 +61,13 @@ async fn reparse_with_leader_kinds(
     Ok((!kinds.is_same(&before)).then(|| ParsedRequest::new(&kinds, &method, &uri)))
 }
 
-async fn dispatch(
+async fn serve_non_resource(
     state: &Arc<AppState>,
     parsed: &ParsedRequest,
     context: Context,
     mut request: Request,
 ) -> Result<Response, Status> {
     match &parsed.route {
-        Route::Resource(resource) => {
-            return resource::serve(state, resource, parsed, context, request).await;
-        }
         Route::History => {
             let method = request.method().clone();
             return history::overview(state, &context, &method, &parsed.query).await;

@@ -74,7 +74,7 @@ pub async fn serve(
         .subresource
         .is_some_and(Subresource::is_connect)
     {
-        return Ok(streams::serve(state, resource, parsed, context, request).await);
+        return Ok(Box::pin(streams::serve(state, resource, parsed, context, request)).await);
     }
     let is_log = resource.target.subresource == Some(Subresource::Log);
     let is_stream = is_log || request.method() == Method::GET && is_watch(resource, &parsed.query);
@@ -89,7 +89,7 @@ pub async fn serve(
     context.timeout = parsed.timeout;
     if is_log {
         let options = query::log_options(&parsed.query)?;
-        let started = state.api.logs(&context, &resource.target, options).await;
+        let started = Box::pin(state.api.logs(&context, &resource.target, options)).await;
         return match socket {
             Some(socket) => Ok(logs::over_websocket(socket, context, started)),
             None => logs::serve(started).map(mark_long_running),
@@ -184,7 +184,8 @@ impl<'a> ResourceRequest<'a> {
         })
     }
 
-    /// Dispatches to the verb for the HTTP method.
+    /// Dispatches to the verb for the HTTP method. All but the read of one object are boxed: otherwise the future of every request
+    /// would be as large as that of the largest verb, and it is moved several times.
     async fn run(
         &self,
         method: &Method,
@@ -193,17 +194,23 @@ impl<'a> ResourceRequest<'a> {
     ) -> Result<Response, Status> {
         match *method {
             Method::GET if is_watch(self.resource, self.query) => {
-                self.watch(socket).await.map(mark_long_running)
+                Box::pin(self.watch(socket)).await.map(mark_long_running)
             }
             Method::GET if self.resource.is_collection() && self.query.flag("history") => {
-                history::of_collection(self.state, &self.context, self.target(), self.query).await
+                Box::pin(history::of_collection(
+                    self.state,
+                    &self.context,
+                    self.target(),
+                    self.query,
+                ))
+                .await
             }
-            Method::GET if self.resource.is_collection() => self.list().await,
+            Method::GET if self.resource.is_collection() => Box::pin(self.list()).await,
             Method::GET => self.get().await,
-            Method::DELETE => self.delete(request_body).await,
-            Method::PATCH => self.patch(request_body).await,
-            Method::PUT => self.update(request_body).await,
-            _ => self.create(request_body).await,
+            Method::DELETE => Box::pin(self.delete(request_body)).await,
+            Method::PATCH => Box::pin(self.patch(request_body)).await,
+            Method::PUT => Box::pin(self.update(request_body)).await,
+            _ => Box::pin(self.create(request_body)).await,
         }
     }
 
