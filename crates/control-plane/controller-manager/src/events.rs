@@ -1,16 +1,24 @@
-//! Writes Events to the store in the background: one proposal at a time. Events are lost if a proposal is refused.
+//! Writes Events to the store in the background: one proposal at a time. Events that are lost, for example because a proposal is
+//! refused, are counted.
 
 use futures::future::BoxFuture;
+use kontiki_base::limits;
+use kontiki_base::metrics::METRICS;
 use kontiki_controllers::EventRecord;
 use kontiki_registry::Actor;
 use kontiki_replication::{Lane, ReplicatedStore};
-use kontiki_state::Proposal;
+use kontiki_state::{Op, OpResult, Proposal};
 
 use crate::recorder::Recorder;
 use crate::{LeaderTerm, Options};
 
-/// The maximum number of events in one proposal.
-const BATCH_SIZE: usize = 256;
+/// The maximum number of events that are written at once. It has to exceed what a loop records while one proposal commits, such
+/// as the events of two proposals of bindings.
+const BATCH_SIZE: usize = 1024;
+const _: () = assert!(BATCH_SIZE >= 2 * limits::BINDINGS_PER_PROPOSAL);
+const _: () = assert!(BATCH_SIZE <= limits::PROPOSAL_OPS);
+/// A proposal is closed when it reaches this size, which only a batch of unusually long events does.
+const PROPOSAL_SOFT_BYTES: usize = limits::PROPOSAL_BYTES / 2;
 
 /// Records the events of one loop and writes them to the store.
 pub struct Events {
@@ -46,19 +54,25 @@ impl Events {
         let events = self.recorder.take(writer.registry.now_ms, BATCH_SIZE);
         let backend = backend.clone();
         self.in_flight = Some(Box::pin(async move {
-            let mut ops = Vec::new();
+            let (mut ops, mut size_bytes) = (Vec::new(), 0);
             for event in events {
                 match event.write(&mut writer).await {
-                    Ok(event_ops) => ops.extend(event_ops),
-                    Err(status) => tracing::debug!(error = status.message, "event rejected"),
+                    Ok(event_ops) => {
+                        size_bytes += event_ops.iter().map(Op::size_bytes).sum::<usize>();
+                        ops.extend(event_ops);
+                    }
+                    Err(status) => {
+                        tracing::debug!(error = status.message, "event rejected");
+                        METRICS.events_shed_total.inc();
+                    }
+                }
+                if size_bytes >= PROPOSAL_SOFT_BYTES {
+                    propose(&backend, std::mem::take(&mut ops), leader_term).await;
+                    size_bytes = 0;
                 }
             }
-            if ops.is_empty() {
-                return;
-            }
-            let proposal = Proposal::batch(ops).fenced(leader_term.term);
-            if let Err(error) = backend.propose(proposal, Lane::Events).await {
-                tracing::debug!(%error, "failed to write events; they are dropped");
+            if !ops.is_empty() {
+                propose(&backend, ops, leader_term).await;
             }
         }));
     }
@@ -71,4 +85,21 @@ impl Events {
         }
         self.in_flight = None;
     }
+}
+
+/// Proposes events once: a lane that is full means overload, and any other failure that this leader's term is probably over.
+async fn propose(backend: &impl ReplicatedStore, ops: Vec<Op>, leader_term: LeaderTerm) {
+    let n_events = ops.len();
+    let proposal = Proposal::batch(ops).fenced(leader_term.term);
+    let n_dropped = match backend.propose(proposal, Lane::Events).await {
+        Ok(results) => results
+            .iter()
+            .filter(|result| matches!(result, OpResult::Fenced { .. }))
+            .count(),
+        Err(error) => {
+            tracing::debug!(%error, "failed to write events; they are dropped");
+            n_events
+        }
+    };
+    METRICS.events_shed_total.add(n_dropped as u64);
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_base::metrics::METRICS;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
 use kontiki_controllers::EventRecord;
@@ -15,7 +16,9 @@ use kontiki_state::{Key, Op, Snapshot};
 use serde_json::{Value, json};
 
 /// The maximum number of distinct pending events. Further ones are dropped.
-const MAX_PENDING: usize = 4096;
+const MAX_PENDING: usize = 32_768;
+/// Beyond this, only warnings are recorded.
+const MAX_PENDING_NORMAL: usize = MAX_PENDING / 4 * 3;
 /// The maximum length of a message (upstream's limit).
 const MAX_MESSAGE_BYTES: usize = 1024;
 
@@ -23,6 +26,10 @@ const MAX_MESSAGE_BYTES: usize = 1024;
 const MAX_SIMILAR: usize = 10;
 /// How long similar events are remembered (upstream's `defaultAggregateIntervalInSeconds`).
 const SIMILAR_MS: u64 = 600_000;
+/// The maximum number of objects and reasons for which similar events are remembered.
+const MAX_REMEMBERED: usize = 4096;
+/// How often expired ones are forgotten, which visits them all.
+const FORGET_PERIOD_MS: u64 = 1000;
 
 /// Buffers and aggregates events until they are proposed.
 #[derive(Debug, Default)]
@@ -32,6 +39,15 @@ pub struct Recorder {
     similar: BTreeMap<u64, Similar>,
     /// When events were last taken.
     now_ms: u64,
+    /// When `similar` was last cleared of expired entries.
+    forgotten_ms: u64,
+}
+
+/// The events that are pending when a leader's term ends are lost.
+impl Drop for Recorder {
+    fn drop(&mut self) {
+        METRICS.events_shed_total.add(self.pending.len() as u64);
+    }
 }
 
 #[derive(Debug, Default)]
@@ -61,7 +77,12 @@ impl Recorder {
             namespace => namespace.to_owned(),
         };
         let key = (namespace, name);
-        if self.pending.len() < MAX_PENDING || self.pending.contains_key(&key) {
+        let limit = if record.warning {
+            MAX_PENDING
+        } else {
+            MAX_PENDING_NORMAL
+        };
+        if self.pending.len() < limit || self.pending.contains_key(&key) {
             let count = self.pending.get(&key).map_or(0, |existing| existing.count);
             let pending = Pending {
                 component,
@@ -69,6 +90,8 @@ impl Recorder {
                 count: count.saturating_add(1),
             };
             self.pending.insert(key, pending);
+        } else {
+            METRICS.events_shed_total.inc();
         }
     }
 
@@ -76,7 +99,7 @@ impl Recorder {
     fn aggregate(&mut self, component: &str, record: &mut EventRecord) -> u64 {
         let own = fingerprint(component, record, &record.message);
         let common = fingerprint(component, record, "");
-        if self.similar.len() >= MAX_PENDING && !self.similar.contains_key(&common) {
+        if self.similar.len() >= MAX_REMEMBERED && !self.similar.contains_key(&common) {
             return own;
         }
         let similar = self.similar.entry(common).or_default();
@@ -99,8 +122,11 @@ impl Recorder {
     /// Takes up to `max` of the pending events.
     pub fn take(&mut self, now_ms: u64, max: usize) -> Vec<NamedEvent> {
         self.now_ms = now_ms;
-        self.similar
-            .retain(|_, similar| now_ms.saturating_sub(similar.last_ms) < SIMILAR_MS);
+        if now_ms.abs_diff(self.forgotten_ms) >= FORGET_PERIOD_MS {
+            self.forgotten_ms = now_ms;
+            self.similar
+                .retain(|_, similar| now_ms.saturating_sub(similar.last_ms) < SIMILAR_MS);
+        }
         std::iter::from_fn(|| self.pending.pop_first())
             .take(max)
             .map(|((namespace, name), pending)| NamedEvent {
@@ -213,6 +239,26 @@ mod tests {
         let proposals = vec![Proposal::batch(vec![create])];
         store.apply(1, 1, &Command::Batch { proposals });
         assert_eq!(type_meta(&store.snapshot(), &key), Some(expected));
+    }
+
+    #[test]
+    fn normal_events_are_dropped_before_warnings_and_both_are_counted() {
+        let (mut recorder, shed_before) = (Recorder::default(), METRICS.events_shed_total.get());
+        for (warning, limit) in [(false, MAX_PENDING_NORMAL), (true, MAX_PENDING)] {
+            for n in recorder.pending.len()..=limit {
+                let record = EventRecord {
+                    involved: Key::new(REPLICA_SETS, "default", "web"),
+                    uid: n.to_string().into(),
+                    warning,
+                    reason: "Created".into(),
+                    message: String::new(),
+                };
+                recorder.record("test", record);
+            }
+            assert_eq!(recorder.pending.len(), limit);
+        }
+        // Other tests of this process may add to the counter.
+        assert!(METRICS.events_shed_total.get() - shed_before >= 2);
     }
 
     #[test]

@@ -17,7 +17,7 @@ use crate::assignment::network_policies;
 use crate::heartbeats::Heartbeats;
 use crate::session::queue::SessionAdmissionQueue;
 use crate::session::table::SessionTable;
-use crate::status::shedding::EventShedder;
+use crate::status::event_queue::EventQueue;
 use crate::tunnel::Tunnels;
 
 #[derive(Clone)]
@@ -55,7 +55,7 @@ pub(crate) struct ReplicaState {
     pub(crate) sessions: SessionTable,
     pub(crate) open_queue: SessionAdmissionQueue,
     pub(crate) heartbeats: Heartbeats,
-    pub(crate) shedder: Mutex<EventShedder>,
+    pub(crate) events: Mutex<EventQueue>,
     pub(crate) tunnels: Tunnels,
     pub(crate) feed: Feed,
     pub(crate) policies: watch::Receiver<Arc<network_policies::PolicySet>>,
@@ -74,7 +74,7 @@ impl ReplicaState {
             sessions: SessionTable::new(limits::SESSIONS),
             open_queue: SessionAdmissionQueue::new(),
             heartbeats: Heartbeats::default(),
-            shedder: Mutex::default(),
+            events: Mutex::default(),
             tunnels: Tunnels::new(),
             stopping: watch::Sender::new(false),
         }

@@ -1,14 +1,13 @@
 //! Status updates on their way from an agent to the log. Updates of the same pod are merged while a commit is in progress, so
 //! the size of the queue is limited by the number of the node's pods, however fast the agent reports.
 
+pub(crate) mod event_queue;
 pub(crate) mod events;
 pub(crate) mod node_object;
 pub(crate) mod pod;
-pub(crate) mod shedding;
 pub(crate) mod writer;
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_base::limits;
@@ -22,11 +21,8 @@ use crate::status::writer::{NodeWriter, backoff};
 
 /// The limit of pods with a pending update. A node runs far fewer.
 const MAX_PENDING_PODS: usize = 4096;
-/// The limit of pending events. Further ones are dropped.
-const MAX_PENDING_EVENTS: usize = 256;
-
-/// How long a write of events may hold up the next statuses.
-const EVENTS_TIMEOUT: Duration = Duration::from_millis(500);
+/// The limit of pending events. Further ones are dropped, but an agent sends at most 800 before it waits for an acknowledgement.
+const MAX_PENDING_EVENTS: usize = 1024;
 
 /// The pending updates of one node.
 #[derive(Debug, Default)]
@@ -62,6 +58,8 @@ impl PendingUpdates {
             self.node_status = batch.node_status_json;
         }
         let room = MAX_PENDING_EVENTS - self.events.len().min(MAX_PENDING_EVENTS);
+        let n_dropped = batch.events_json.len().saturating_sub(room);
+        METRICS.events_shed_total.add(n_dropped as u64);
         self.events.extend(batch.events_json.into_iter().take(room));
         self.n_batches += 1;
         self.pods.len() <= MAX_PENDING_PODS
@@ -95,7 +93,8 @@ impl PendingUpdates {
     }
 }
 
-/// Commits the pending updates. Returns `None` if this replica stops.
+/// Commits the pending statuses. Their events are submitted at the same time, and not waited for.
+/// Returns `None` if this replica stops.
 pub(crate) async fn commit(
     writer: NodeWriter,
     mut pending: PendingUpdates,
@@ -105,25 +104,20 @@ pub(crate) async fn commit(
         ..CommitOutcome::default()
     };
     let replica = &writer.replica;
+    events::submit(&writer, std::mem::take(&mut pending.events));
     let mut backoff = backoff();
     while !pending.pods.is_empty() || pending.node_status.is_some() {
         let (ops, sources) = operations(&writer, &mut pending, &mut committed).await;
         if ops.is_empty() {
             continue;
         }
-        let clock = &replica.options.clock;
-        let started = clock.monotonic();
         let results = replica.propose(ops, Lane::System).await?;
-        let finished = clock.monotonic();
-        replica.shedder.lock().record_commit(started, finished);
         debug_assert_eq!(results.len(), sources.len());
         if requeue_conflicts(&results, sources, &mut pending) {
             let pause = backoff.next_delay(&*replica.options.random);
             tokio::time::sleep(pause).await;
         }
     }
-    let events = events::record(&writer, &pending.events);
-    drop(tokio::time::timeout(EVENTS_TIMEOUT, events).await);
     Some(committed)
 }
 

@@ -380,6 +380,10 @@ async fn events_are_stored_in_the_involved_objects_namespace() {
     };
     agent.report(batch).await;
     assert_eq!(next_ack(&mut agent).await, 1);
+    // The acknowledgement does not wait for events.
+    while cluster.store.snapshot().count(EVENTS) == 0 {
+        tokio::task::yield_now().await;
+    }
     let snapshot = cluster.store.snapshot();
     let events: Vec<_> = snapshot.list(EVENTS, None, None).collect();
     assert_eq!(events.len(), 1);

@@ -1,56 +1,116 @@
-//! Creates core/v1 Events from the events that agents report. They are the first writes to be dropped under high load.
+//! Creates core/v1 Events from the events that agents report. One task writes those of all nodes, many in each proposal.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::Event;
 use kontiki_base::metrics::METRICS;
-use kontiki_base::resources;
 use kontiki_base::status::Status;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_base::{limits, resources};
 use kontiki_kinds::core::event;
 use kontiki_registry::{Component, Ownership};
 use kontiki_replication::Lane;
-use kontiki_state::{Op, Proposal};
+use kontiki_state::Op;
 use serde_json::json;
+use tokio::time::{Instant, timeout_at};
 
+use crate::replica::ReplicaState;
+use crate::status::event_queue::NodeEvents;
 use crate::status::writer::NodeWriter;
 
-/// Proposes events once, without retries.
-pub(crate) async fn record(writer: &NodeWriter, events: &[Bytes]) {
-    let (replica, node) = (&writer.replica, &*writer.node);
-    let ops = ops(writer, events).await;
-    if ops.is_empty() {
+/// The number of reports that may wait for admission webhooks at the same time.
+const MAX_ADMITTING: usize = 64;
+/// How long webhooks may take for the events of one report, which hold up those of other nodes meanwhile.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Queues events, which are then written in the background.
+pub(crate) fn submit(writer: &NodeWriter, events: Vec<Bytes>) {
+    if events.is_empty() {
         return;
     }
-    let proposal = Proposal {
-        id: replica.options.random.bits(),
-        ..Proposal::batch(ops)
-    };
-    if let Err(error) = replica.backend.propose(proposal, Lane::Events).await {
-        tracing::debug!(node, %error, "failed to store events; dropping them");
+    let needs_writer = writer.replica.events.lock().push(NodeEvents {
+        node: Arc::clone(&writer.node),
+        admission: Arc::clone(&writer.admission),
+        events,
+    });
+    if needs_writer {
+        spawn(TaskKind::Session, write_queued(Arc::clone(&writer.replica)));
     }
 }
 
-async fn ops(writer: &NodeWriter, events: &[Bytes]) -> Vec<Op> {
-    let (replica, node) = (&writer.replica, &*writer.node);
+async fn write_queued(replica: Arc<ReplicaState>) {
+    loop {
+        let Some(batch) = replica.events.lock().take() else {
+            return;
+        };
+        let admissions: Vec<_> = batch
+            .into_iter()
+            .map(|report| Box::pin(ops(Arc::clone(&replica), report)))
+            .collect();
+        let admitted = stream::iter(admissions).buffered(MAX_ADMITTING);
+        let mut ops = latest_per_event(admitted.concat().await).into_iter();
+        while let Some(proposal) = next_proposal(&mut ops) {
+            let n_events = proposal.len() as u64;
+            if replica.propose(proposal, Lane::Events).await.is_none() {
+                METRICS.events_shed_total.add(n_events);
+            }
+        }
+    }
+}
+
+/// Keeps the last operation on each Event. It has the highest count, and would fail after an earlier one.
+fn latest_per_event(mut ops: Vec<Op>) -> Vec<Op> {
+    let mut seen = BTreeSet::new();
+    ops.reverse();
+    ops.retain(|op| seen.insert(op.key().clone()));
+    ops.reverse();
+    ops
+}
+
+/// Takes as many operations as fit into one log entry.
+fn next_proposal(ops: &mut impl Iterator<Item = Op>) -> Option<Vec<Op>> {
+    let (mut proposal, mut size_bytes) = (Vec::new(), 0);
+    while size_bytes < limits::ENTRY_SOFT_BYTES
+        && proposal.len() < limits::PROPOSAL_OPS
+        && let Some(op) = ops.next()
+    {
+        size_bytes += op.size_bytes();
+        proposal.push(op);
+    }
+    (!proposal.is_empty()).then_some(proposal)
+}
+
+/// The operations for the events of a report. Events that are malformed or rejected are dropped.
+async fn ops(replica: Arc<ReplicaState>, report: NodeEvents) -> Vec<Op> {
+    let writer = NodeWriter {
+        replica,
+        node: report.node,
+        admission: report.admission,
+    };
+    let (mut agent, node) = (writer.component(), &*writer.node);
+    let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let mut ops = Vec::new();
-    for json in events {
-        let event: Event = match serde_json::from_slice(json) {
+    for json in report.events {
+        let event: Event = match serde_json::from_slice(&json) {
             Ok(event) => event,
             Err(error) => {
                 tracing::warn!(node, %error, "dropping a malformed event");
+                METRICS.events_shed_total.inc();
                 continue;
             }
         };
-        let is_warning = event.type_.as_deref() == Some("Warning");
-        let now = replica.options.clock.monotonic();
-        if !is_warning && !replica.shedder.lock().admits(now) {
-            METRICS.events_shed_total.inc();
-            continue;
-        }
-        match create_or_update(&mut writer.component(), node, &event).await {
+        let written = timeout_at(deadline, create_or_update(&mut agent, node, &event)).await;
+        match written.unwrap_or_else(|_| Err(Status::internal("admission timed out"))) {
             Ok(event_ops) => ops.extend(event_ops),
-            Err(status) => tracing::debug!(node, error = status.message, "event rejected"),
+            Err(status) => {
+                tracing::debug!(node, error = status.message, "event rejected");
+                METRICS.events_shed_total.inc();
+            }
         }
     }
     ops
@@ -100,28 +160,51 @@ fn fingerprint(event: &Event) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use kontiki_registry::AdmitAll;
+    use kontiki_replication::ProposeError;
 
     use super::*;
     use crate::testing::TestCluster;
 
+    fn reported(pod: usize, count: u32) -> Bytes {
+        let involved = json!({"name": format!("web-{pod}"), "namespace": "default"});
+        let event = json!({"metadata": {}, "involvedObject": involved, "count": count});
+        event.to_string().into()
+    }
+
+    /// Queues reports of one event each, and writes them all.
+    async fn write(cluster: &Arc<TestCluster>, events: impl Iterator<Item = Bytes>) {
+        let replica = Arc::clone(&cluster.replica(1).replica);
+        for (idx, json) in events.enumerate() {
+            let _ = replica.events.lock().push(NodeEvents {
+                node: format!("n{}", idx % 10).into(),
+                admission: Arc::new(AdmitAll),
+                events: vec![json],
+            });
+        }
+        write_queued(replica).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn events_of_many_nodes_share_proposals_and_outlast_an_election() {
+        let cluster = TestCluster::new();
+        cluster.errors.lock().push_back(ProposeError::NoLeader);
+        let index = cluster.store.snapshot().index();
+        write(&cluster, (0..600).map(|pod| reported(pod, 1))).await;
+        let snapshot = cluster.store.snapshot();
+        assert_eq!(snapshot.count(resources::EVENTS), 600);
+        assert_eq!(snapshot.index() - index, 2);
+    }
+
     #[tokio::test]
-    async fn warnings_are_recorded_while_other_events_are_shed() {
-        let dispatcher = TestCluster::new().replica(1);
-        let replica = &dispatcher.replica;
-        let writer = NodeWriter {
-            replica: replica.clone(),
-            node: "n1".into(),
-            admission: std::sync::Arc::new(kontiki_registry::AdmitAll),
-        };
-        // Congested, with the rate limit used up for longer than this test takes.
-        let later = replica.options.clock.monotonic() + Duration::from_secs(3600);
-        replica.shedder.lock().record_commit(Duration::ZERO, later);
-        assert!(replica.shedder.lock().admits(later));
-        for (kind, n_ops) in [("Normal", 0), ("Warning", 1)] {
-            let event = json!({"metadata": {}, "involvedObject": {"name": "web"}, "type": kind});
-            let events = [Bytes::from(event.to_string())];
-            assert_eq!(ops(&writer, &events).await.len(), n_ops, "{kind}");
+    async fn last_repetition_in_a_batch_sets_the_count() {
+        let cluster = TestCluster::new();
+        for counts in [[1, 2], [4, 8]] {
+            write(&cluster, counts.into_iter().map(|count| reported(0, count))).await;
+            let snapshot = cluster.store.snapshot();
+            let events: Vec<_> = snapshot.list(resources::EVENTS, None, None).collect();
+            assert_eq!(events.len(), 1);
+            assert_eq!(events[0].value()["count"], counts[1]);
         }
     }
 

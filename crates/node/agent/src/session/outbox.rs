@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
+use kontiki_base::metrics::METRICS;
 use kontiki_proto::node::{PodStatusUpdate, StatusBatch};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -88,6 +89,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         if inner.events.len() >= MAX_EVENTS {
             inner.events.pop_front();
+            METRICS.events_shed_total.inc();
         }
         inner.events.push_back(json);
         drop(inner);
@@ -188,6 +190,8 @@ impl Outbox {
             for event in batch.events_json.into_iter().rev() {
                 inner.events.push_front(event);
             }
+            let n_dropped = inner.events.len().saturating_sub(MAX_EVENTS);
+            METRICS.events_shed_total.add(n_dropped as u64);
             inner.events.truncate(MAX_EVENTS);
         }
         inner.n_committed = 0;
