@@ -292,7 +292,7 @@ catalog! {
     sessions gauge "Agent sessions on this replica.",
     heartbeats_total counter "Heartbeats received.",
     statuses_total counter "Pod statuses received.",
-    events_shed_total counter "Normal events of nodes that were dropped because commits were slow.",
+    events_shed_total counter "Events that were dropped because a queue was full, or their write was rejected or failed.",
     assignments_total counter "Assignment changes sent.",
     tunnels gauge "Tunnels open on this replica.",
     bindings_total counter "Pods bound.",
