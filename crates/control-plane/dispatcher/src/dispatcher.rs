@@ -79,6 +79,11 @@ impl Dispatcher {
         self.replica.stopping.send_replace(true);
     }
 
+    /// Waits briefly for the events that are still queued. Their agents have an acknowledgement, and will not send them again.
+    pub async fn flush_events(&self) {
+        crate::status::events::flush(&self.replica).await;
+    }
+
     /// Becomes true with [`shutdown`](Self::shutdown).
     pub fn is_stopping(&self) -> tokio::sync::watch::Receiver<bool> {
         self.replica.stopping.subscribe()

@@ -10,7 +10,7 @@ use kontiki_base::random::{Random, SystemRandom};
 use kontiki_replication::{Peers, ReplicatedStore};
 use kontiki_state::Snapshot;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::assignment::feed::Feed;
 use crate::assignment::network_policies;
@@ -56,6 +56,8 @@ pub(crate) struct ReplicaState {
     pub(crate) open_queue: SessionAdmissionQueue,
     pub(crate) heartbeats: Heartbeats,
     pub(crate) events: Mutex<EventQueue>,
+    /// Notified when `events` becomes idle.
+    pub(crate) events_idle: Notify,
     pub(crate) tunnels: Tunnels,
     pub(crate) feed: Feed,
     pub(crate) policies: watch::Receiver<Arc<network_policies::PolicySet>>,
@@ -75,6 +77,7 @@ impl ReplicaState {
             open_queue: SessionAdmissionQueue::new(),
             heartbeats: Heartbeats::default(),
             events: Mutex::default(),
+            events_idle: Notify::new(),
             tunnels: Tunnels::new(),
             stopping: watch::Sender::new(false),
         }

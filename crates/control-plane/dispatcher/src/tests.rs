@@ -381,9 +381,13 @@ async fn events_are_stored_in_the_involved_objects_namespace() {
     agent.report(batch).await;
     assert_eq!(next_ack(&mut agent).await, 1);
     // The acknowledgement does not wait for events.
-    while cluster.store.snapshot().count(EVENTS) == 0 {
-        tokio::task::yield_now().await;
-    }
+    let written = async {
+        while cluster.store.snapshot().count(EVENTS) == 0 {
+            tokio::task::yield_now().await;
+        }
+    };
+    let written = tokio::time::timeout(std::time::Duration::from_secs(60), written);
+    written.await.expect("the event is written");
     let snapshot = cluster.store.snapshot();
     let events: Vec<_> = snapshot.list(EVENTS, None, None).collect();
     assert_eq!(events.len(), 1);

@@ -207,6 +207,8 @@ impl Replica {
         self.directory.set_listening(false);
         self.manager.abort();
         self.dispatcher.shutdown();
+        // While the other replicas can still reach this one.
+        self.dispatcher.flush_events().await;
         self.stop.send_replace(true);
         for served in self.serving {
             let _ = served.await;

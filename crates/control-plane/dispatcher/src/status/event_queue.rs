@@ -60,6 +60,7 @@ impl EventQueue {
         if report.events.is_empty() {
             return false;
         }
+        report.events.shrink_to_fit();
         self.bytes_by_node
             .insert(Arc::clone(&report.node), node_bytes);
         self.reports.push_back(report);
@@ -85,6 +86,11 @@ impl EventQueue {
         self.bytes -= batch_bytes;
         self.has_writer = !batch.is_empty();
         self.has_writer.then_some(batch)
+    }
+
+    /// Whether no event is queued or being written.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.has_writer
     }
 }
 

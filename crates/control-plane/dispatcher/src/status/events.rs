@@ -17,7 +17,7 @@ use kontiki_registry::{Component, Ownership};
 use kontiki_replication::Lane;
 use kontiki_state::Op;
 use serde_json::json;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::replica::ReplicaState;
 use crate::status::event_queue::NodeEvents;
@@ -27,6 +27,8 @@ use crate::status::writer::NodeWriter;
 const MAX_ADMITTING: usize = 64;
 /// How long webhooks may take for the events of one report, which hold up those of other nodes meanwhile.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a replica that stops waits for its events. Without a quorum they would never be written.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Queues events, which are then written in the background.
 pub(crate) fn submit(writer: &NodeWriter, events: Vec<Bytes>) {
@@ -43,9 +45,20 @@ pub(crate) fn submit(writer: &NodeWriter, events: Vec<Bytes>) {
     }
 }
 
+/// Waits until the queued events are written, or `FLUSH_TIMEOUT` has passed.
+pub(crate) async fn flush(replica: &ReplicaState) {
+    // Created before the check, so that it cannot miss the notification.
+    let idle = replica.events_idle.notified();
+    let is_idle = replica.events.lock().is_idle();
+    if !is_idle && timeout(FLUSH_TIMEOUT, idle).await.is_err() {
+        tracing::warn!("stopping before all events of nodes are written");
+    }
+}
+
 async fn write_queued(replica: Arc<ReplicaState>) {
     loop {
         let Some(batch) = replica.events.lock().take() else {
+            replica.events_idle.notify_waiters();
             return;
         };
         let admissions: Vec<_> = batch
@@ -96,6 +109,8 @@ async fn ops(replica: Arc<ReplicaState>, report: NodeEvents) -> Vec<Op> {
     let deadline = Instant::now() + ADMISSION_TIMEOUT;
     let mut ops = Vec::new();
     for json in report.events {
+        // Without webhooks nothing here waits, and a whole batch would keep other tasks off this thread.
+        tokio::task::coop::consume_budget().await;
         let event: Event = match serde_json::from_slice(&json) {
             Ok(event) => event,
             Err(error) => {
@@ -194,6 +209,25 @@ mod tests {
         let snapshot = cluster.store.snapshot();
         assert_eq!(snapshot.count(resources::EVENTS), 600);
         assert_eq!(snapshot.index() - index, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn flush_waits_for_events_but_not_for_a_lost_quorum() {
+        for (n_failures, n_written) in [(1, 1), (1000, 0)] {
+            let cluster = TestCluster::new();
+            let failures = (0..n_failures).map(|_| ProposeError::NoLeader);
+            cluster.errors.lock().extend(failures);
+            let dispatcher = cluster.replica(1);
+            let writer = NodeWriter {
+                replica: Arc::clone(&dispatcher.replica),
+                node: "n1".into(),
+                admission: Arc::new(AdmitAll),
+            };
+            submit(&writer, vec![reported(0, 1)]);
+            dispatcher.shutdown();
+            dispatcher.flush_events().await;
+            assert_eq!(cluster.store.snapshot().count(resources::EVENTS), n_written);
+        }
     }
 
     #[tokio::test]
