@@ -10,14 +10,14 @@ use kontiki_base::random::{Random, SystemRandom};
 use kontiki_replication::{Peers, ReplicatedStore};
 use kontiki_state::Snapshot;
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::assignment::feed::Feed;
 use crate::assignment::network_policies;
 use crate::heartbeats::Heartbeats;
 use crate::session::queue::SessionAdmissionQueue;
 use crate::session::table::SessionTable;
-use crate::status::shedding::EventShedder;
+use crate::status::event_queue::EventQueue;
 use crate::tunnel::Tunnels;
 
 #[derive(Clone)]
@@ -55,7 +55,9 @@ pub(crate) struct ReplicaState {
     pub(crate) sessions: SessionTable,
     pub(crate) open_queue: SessionAdmissionQueue,
     pub(crate) heartbeats: Heartbeats,
-    pub(crate) shedder: Mutex<EventShedder>,
+    pub(crate) events: Mutex<EventQueue>,
+    /// Notified when `events` becomes idle.
+    pub(crate) events_idle: Notify,
     pub(crate) tunnels: Tunnels,
     pub(crate) feed: Feed,
     pub(crate) policies: watch::Receiver<Arc<network_policies::PolicySet>>,
@@ -74,7 +76,8 @@ impl ReplicaState {
             sessions: SessionTable::new(limits::SESSIONS),
             open_queue: SessionAdmissionQueue::new(),
             heartbeats: Heartbeats::default(),
-            shedder: Mutex::default(),
+            events: Mutex::default(),
+            events_idle: Notify::new(),
             tunnels: Tunnels::new(),
             stopping: watch::Sender::new(false),
         }
