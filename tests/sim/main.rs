@@ -40,8 +40,9 @@ use world::{LEASE, Scenario, Stats, World};
 const SEEDS: u64 = 1400;
 const PARTS: u64 = 4;
 const ISOLATED_LEADER_SEEDS: u64 = 20;
-/// Each known bug must be found within this many seeds.
-const SEEDS_PER_BUG: usize = 200;
+/// Each known bug must be found within this many seeds. The rarest show in about one of a hundred, and any change of timing in
+/// the product deals all seeds anew. The search ends with the first seed that finds the bug.
+const SEEDS_PER_BUG: usize = 600;
 
 fn scenario(seed: u64) -> Scenario {
     match seed % 2 {
