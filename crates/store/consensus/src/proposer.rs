@@ -5,9 +5,11 @@
 //! applied an entry of a later term without seeing the proposal knows that it can safely propose it again (see `replica`).
 
 pub(crate) mod forward;
+mod pacer;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -20,10 +22,11 @@ use kontiki_replication::Lane;
 use kontiki_state::Term;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
+use pacer::{Backlog, Pace, Pacer};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
-use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
 
 use crate::types::{EntryData, Raft};
 
@@ -65,7 +68,11 @@ struct Item {
 #[derive(Default)]
 pub(crate) struct Lanes {
     lanes: Mutex<[Queue; 3]>,
+    /// Wakes the proposer for the first proposal of a lane, and once a batch has enough. Waking it for each would cost a system
+    /// call per proposal.
     filled: Notify,
+    /// The number of writes that the proposer waits for.
+    wanted: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -99,9 +106,17 @@ impl Lanes {
             term,
             outcome,
         });
+        let is_first = queue.items.len() == 1;
+        let is_enough = backlog(&lanes).is_enough(self.wanted.load(Ordering::Relaxed));
         drop(lanes);
-        self.filled.notify_one();
+        if is_first || is_enough {
+            self.filled.notify_one();
+        }
         Ok(receiver)
+    }
+
+    fn backlog(&self) -> Backlog {
+        backlog(&self.lanes.lock())
     }
 
     /// Takes the next batch: first each lane's share, then whatever else fits, in order of priority.
@@ -115,10 +130,14 @@ impl Lanes {
         for queue in lanes.iter_mut() {
             queue.take(&mut batch, &mut bytes, limits::ENTRY_SOFT_BYTES);
         }
-        if lanes.iter().any(|queue| !queue.items.is_empty()) {
-            self.filled.notify_one();
-        }
         batch
+    }
+}
+
+fn backlog(lanes: &[Queue; 3]) -> Backlog {
+    Backlog {
+        writes: lanes.iter().map(|queue| queue.items.len()).sum(),
+        bytes: lanes.iter().map(|queue| queue.bytes).sum(),
     }
 }
 
@@ -144,23 +163,44 @@ impl Queue {
 /// Writes proposals from the lanes to the log and reports their outcomes. All of this happens in one task: starting another
 /// task for each batch would delay Raft's own task, which is about to run.
 pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft) {
-    let mut in_flight = FuturesUnordered::<BoxFuture<'static, ()>>::new();
+    // Each batch yields the number of its writes.
+    let mut in_flight = FuturesUnordered::<BoxFuture<'static, usize>>::new();
+    let mut pacer = Pacer::default();
     loop {
+        let has_room = in_flight.len() < BATCHES_IN_FLIGHT;
+        let pace = if has_room {
+            pacer.pace(lanes.backlog(), Instant::now())
+        } else {
+            Pace::Idle
+        };
+        lanes.wanted.store(pacer.wanted(), Ordering::Relaxed);
+        if pace == Pace::Send {
+            let batch = lanes.take();
+            if !batch.is_empty() {
+                let writes = batch.len();
+                pacer.sent(writes);
+                let submitted = submit(&raft, batch).await;
+                in_flight.push(submitted.map(move |()| writes).boxed());
+            }
+            continue;
+        }
         tokio::select! {
             biased;
-            Some(()) = in_flight.next() => {}
-            () = lanes.filled.notified(), if in_flight.len() < BATCHES_IN_FLIGHT => {}
+            Some(writes) = in_flight.next() => {
+                pacer.observe(lanes.backlog());
+                pacer.answered(writes, Instant::now());
+            }
+            () = lanes.filled.notified(), if has_room => {}
+            () = wait(pace) => {}
         }
-        // A single proposal is written immediately. If another batch is already being written, tasks that are ready to run go
-        // first: they may add proposals, and a batch costs far more than the proposals in it.
-        if !in_flight.is_empty() {
-            yield_now().await;
-        }
-        let batch = lanes.take();
-        if !batch.is_empty() {
-            let submitted = submit(&raft, batch).await;
-            in_flight.push(submitted.boxed());
-        }
+    }
+}
+
+/// Waits for the deadline of a batch, or for ever if there is none.
+async fn wait(pace: Pace) {
+    match pace {
+        Pace::WaitUntil(deadline) => sleep_until(deadline).await,
+        Pace::Idle | Pace::Send => std::future::pending().await,
     }
 }
 

@@ -1,4 +1,4 @@
-//! Forwards proposals to a leader on another replica. Proposals that arrive together share a request, because requests cost
+//! Forwards proposals to a leader on another replica. Proposals share a request as `pacer` decides, because requests cost
 //! more than their contents. Requests do not wait for one another: an urgent proposal must not wait behind a lane that is full
 //! of others.
 //!
@@ -15,12 +15,13 @@ use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::{limits, trace};
 use kontiki_replication::{Lane, ReplicaId};
 use kontiki_state::{Proposal, Term};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::yield_now;
 use tokio::time::{Instant, timeout};
 
-use crate::proposer::Outcome;
+use crate::proposer::pacer::{Backlog, Pace, Pacer};
+use crate::proposer::{Outcome, wait};
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind, TransportError};
 use crate::types;
@@ -58,37 +59,47 @@ pub(crate) struct Item {
 
 /// Forwards queued proposals until the replica stops.
 pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Item>) {
-    let mut waiting = VecDeque::new();
-    // Every request that is being sent holds a clone, so the reference count shows how many there are.
-    let in_flight = Arc::new(());
+    let (mut waiting, mut backlog) = (VecDeque::new(), Backlog::default());
+    let pacer = Arc::new(Mutex::new(Pacer::default()));
+    let mut arrived = Vec::new();
     loop {
-        if waiting.is_empty() {
-            let Some(first) = queue.recv().await else {
-                return;
-            };
-            waiting.push_back(first);
-        }
-        // A single proposal is sent immediately. If other requests are being sent, more proposals are probably about to arrive.
-        // Without yielding, the runtime would run this task right after the one that woke it, and each proposal would become a
-        // request of its own.
-        if Arc::strong_count(&in_flight) > 1 {
-            yield_now().await;
-        }
-        while waiting.len() < QUEUE
-            && let Ok(item) = queue.try_recv()
-        {
-            waiting.push_back(item);
-        }
-        let batch = take_batch(&mut waiting);
-        if batch.is_empty() {
+        let pace = pacer.lock().pace(backlog, Instant::now());
+        if pace == Pace::Send || waiting.len() >= QUEUE {
+            while !waiting.is_empty() {
+                start_request(&replica, &pacer, take_batch(&mut waiting));
+            }
+            backlog = Backlog::default();
             continue;
         }
-        let (replica, in_flight_guard) = (Arc::clone(&replica), Arc::clone(&in_flight));
-        spawn(TaskKind::Peer, async move {
-            send(&replica, batch).await;
-            drop(in_flight_guard);
-        });
+        tokio::select! {
+            biased;
+            n_arrived = queue.recv_many(&mut arrived, QUEUE - waiting.len()) => {
+                if n_arrived == 0 {
+                    return;
+                }
+            }
+            () = wait(pace) => {}
+        }
+        for item in arrived.drain(..) {
+            backlog.writes += 1;
+            backlog.bytes += item.proposal.len();
+            waiting.push_back(item);
+        }
     }
+}
+
+/// Sends a batch in a task of its own.
+fn start_request(replica: &Arc<Replica>, pacer: &Arc<Mutex<Pacer>>, batch: Vec<Item>) {
+    if batch.is_empty() {
+        return;
+    }
+    let writes = batch.len();
+    pacer.lock().sent(writes);
+    let (replica, pacer) = (Arc::clone(replica), Arc::clone(pacer));
+    spawn(TaskKind::Peer, async move {
+        send(&replica, batch).await;
+        pacer.lock().answered(writes, Instant::now());
+    });
 }
 
 /// Takes proposals for the same leader and term that fit into one request.

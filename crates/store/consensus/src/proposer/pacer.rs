@@ -1,0 +1,157 @@
+//! Decides when a batch leaves, for the log on a leader and for the leader on a follower.
+//!
+//! A batch costs far more than a proposal in it, so it pays to wait for proposals that are about to arrive. Writers that have
+//! just been answered are likely to come back, so the most writes that were recently unanswered at once is taken as the number
+//! of writers. A batch waits for half of them: one half is then being committed while the requests of the other are processed.
+//! Up to three writers never wait.
+
+use std::time::Duration;
+
+use kontiki_base::limits;
+use tokio::time::Instant;
+
+/// How long a batch waits for further writes at most.
+const WRITE_DELAY: Duration = Duration::from_millis(2);
+/// After this long without an unanswered write, the writers are taken to have left.
+const IDLE_AFTER: Duration = Duration::from_millis(20);
+
+/// The proposals that wait for a batch.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Backlog {
+    pub writes: usize,
+    pub bytes: usize,
+}
+
+impl Backlog {
+    /// Whether there is no reason to wait for more, given the number of writes that a batch should have.
+    pub(super) fn is_enough(&self, wanted: usize) -> bool {
+        self.writes >= wanted.max(1) || self.bytes >= limits::ENTRY_SOFT_BYTES
+    }
+}
+
+/// What to do with a backlog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Pace {
+    /// There is nothing to send.
+    Idle,
+    /// Ask again at this time, or when the backlog has grown.
+    WaitUntil(Instant),
+    Send,
+}
+
+#[derive(Default)]
+pub(super) struct Pacer {
+    /// The estimated number of concurrent writers.
+    writers: usize,
+    /// Writes that were sent and are not answered yet.
+    in_flight: usize,
+    last_answer: Option<Instant>,
+    /// When the next batch leaves at the latest.
+    deadline: Option<Instant>,
+}
+
+impl Pacer {
+    /// The number of writes that a batch waits for.
+    pub(super) fn wanted(&self) -> usize {
+        self.writers / 2
+    }
+
+    pub(super) fn pace(&mut self, backlog: Backlog, now: Instant) -> Pace {
+        if backlog.writes == 0 {
+            self.deadline = None;
+            return Pace::Idle;
+        }
+        let was_idle = self.last_answer.is_some_and(|at| now >= at + IDLE_AFTER);
+        if was_idle && self.in_flight == 0 {
+            self.writers = 0;
+        }
+        self.observe(backlog);
+        if !backlog.is_enough(self.wanted()) {
+            let deadline = *self.deadline.get_or_insert(now + WRITE_DELAY);
+            if now < deadline {
+                return Pace::WaitUntil(deadline);
+            }
+            // The others did not come.
+            self.writers = self.in_flight + backlog.writes;
+        }
+        self.deadline = None;
+        Pace::Send
+    }
+
+    /// Counts the writers. `pace` does this too, but cannot be called while no batch may leave.
+    pub(super) fn observe(&mut self, backlog: Backlog) {
+        self.writers = self.writers.max(self.in_flight + backlog.writes);
+    }
+
+    pub(super) fn sent(&mut self, writes: usize) {
+        self.in_flight += writes;
+    }
+
+    /// Records the answer to writes that were passed to `sent`.
+    pub(super) fn answered(&mut self, writes: usize, now: Instant) {
+        self.in_flight -= writes;
+        self.last_answer = Some(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn writes(writes: usize) -> Backlog {
+        Backlog {
+            writes,
+            ..Backlog::default()
+        }
+    }
+
+    /// A pacer that has just answered this many writers.
+    fn after(writers: usize, now: Instant) -> Pacer {
+        let mut pacer = Pacer::default();
+        assert_eq!(pacer.pace(writes(writers), now), Pace::Send);
+        pacer.sent(writers);
+        pacer.answered(writers, now);
+        pacer
+    }
+
+    #[test]
+    fn few_writers_never_wait() {
+        let now = Instant::now();
+        for writers in 1..=3 {
+            let mut pacer = after(writers, now);
+            assert_eq!(pacer.pace(writes(0), now), Pace::Idle);
+            for _ in 0..writers {
+                assert_eq!(pacer.pace(writes(1), now), Pace::Send);
+                pacer.sent(1);
+            }
+        }
+    }
+
+    #[test]
+    fn batch_waits_for_half_of_the_writers_unless_it_is_full() {
+        let now = Instant::now();
+        let (mut pacer, waiting) = (after(64, now), Pace::WaitUntil(now + WRITE_DELAY));
+        assert_eq!(pacer.pace(writes(1), now), waiting);
+        let later = now + WRITE_DELAY / 2;
+        assert_eq!(pacer.pace(writes(31), later), waiting);
+        assert_eq!(pacer.pace(writes(32), later), Pace::Send);
+        let full = Backlog {
+            bytes: limits::ENTRY_SOFT_BYTES,
+            ..writes(1)
+        };
+        assert_eq!(pacer.pace(full, later), Pace::Send);
+    }
+
+    #[test]
+    fn writers_that_have_left_are_forgotten() {
+        let now = Instant::now();
+        assert_eq!(after(64, now).pace(writes(1), now + IDLE_AFTER), Pace::Send);
+
+        let (mut pacer, deadline) = (after(64, now), now + WRITE_DELAY);
+        assert_eq!(pacer.pace(writes(1), now), Pace::WaitUntil(deadline));
+        assert_eq!(pacer.pace(writes(1), deadline), Pace::Send);
+        pacer.sent(1);
+        pacer.answered(1, deadline);
+        assert_eq!(pacer.pace(writes(1), deadline), Pace::Send);
+    }
+}
