@@ -22,7 +22,7 @@ use kontiki_replication::Lane;
 use kontiki_state::Term;
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
-use pacer::{Backlog, Pace, Pacer};
+use pacer::{Backlog, Pace, Pacer, count_writes};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
@@ -60,6 +60,7 @@ pub(crate) enum Outcome {
 struct Item {
     /// An encoded `Proposal`.
     proposal: Bytes,
+    lane: Lane,
     term: Term,
     outcome: oneshot::Sender<Outcome>,
 }
@@ -103,6 +104,7 @@ impl Lanes {
         queue.bytes += size_bytes;
         queue.items.push_back(Item {
             proposal,
+            lane,
             term,
             outcome,
         });
@@ -135,8 +137,10 @@ impl Lanes {
 }
 
 fn backlog(lanes: &[Queue; 3]) -> Backlog {
+    let [system, user, events] = lanes;
     Backlog {
-        writes: lanes.iter().map(|queue| queue.items.len()).sum(),
+        writes: system.items.len() + user.items.len(),
+        events: events.items.len(),
         bytes: lanes.iter().map(|queue| queue.bytes).sum(),
     }
 }
@@ -177,7 +181,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft) {
         if pace == Pace::Send {
             let batch = lanes.take();
             if !batch.is_empty() {
-                let writes = batch.len();
+                let writes = count_writes(batch.iter().map(|item| item.lane));
                 pacer.sent(writes);
                 let submitted = submit(&raft, batch).await;
                 in_flight.push(submitted.map(move |()| writes).boxed());
@@ -282,6 +286,19 @@ mod tests {
         let bytes: usize = batch.iter().map(|item| item.proposal.len()).sum();
         let soft = limits::ENTRY_SOFT_BYTES;
         assert!((soft..soft + 2000).contains(&bytes));
+    }
+
+    #[test]
+    fn events_leave_with_the_next_write() {
+        let (lanes, mut pacer, now) = (Lanes::default(), Pacer::default(), Instant::now());
+        let _event = lanes.push(Lane::Events, 1, proposal("e", 1)).unwrap();
+        assert!(lanes.filled.notified().now_or_never().is_some());
+        let pace = pacer.pace(lanes.backlog(), now);
+        assert!(matches!(pace, Pace::WaitUntil(_)), "{pace:?}");
+        let _write = lanes.push(Lane::User, 1, proposal("u", 1)).unwrap();
+        assert!(lanes.filled.notified().now_or_never().is_some());
+        assert_eq!(pacer.pace(lanes.backlog(), now), Pace::Send);
+        assert_eq!(lanes.take().len(), 2);
     }
 
     #[test]

@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
-use crate::proposer::pacer::{Backlog, Pace, Pacer};
+use crate::proposer::pacer::{Backlog, Pace, Pacer, count_writes};
 use crate::proposer::{Outcome, wait};
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind, TransportError};
@@ -81,7 +81,10 @@ pub(crate) async fn run(replica: Arc<Replica>, mut queue: mpsc::Receiver<Item>) 
             () = wait(pace) => {}
         }
         for item in arrived.drain(..) {
-            backlog.writes += 1;
+            match item.lane {
+                Lane::System | Lane::User => backlog.writes += 1,
+                Lane::Events => backlog.events += 1,
+            }
             backlog.bytes += item.proposal.len();
             waiting.push_back(item);
         }
@@ -93,7 +96,7 @@ fn start_request(replica: &Arc<Replica>, pacer: &Arc<Mutex<Pacer>>, batch: Vec<I
     if batch.is_empty() {
         return;
     }
-    let writes = batch.len();
+    let writes = count_writes(batch.iter().map(|item| item.lane));
     pacer.lock().sent(writes);
     let (replica, pacer) = (Arc::clone(replica), Arc::clone(pacer));
     spawn(TaskKind::Peer, async move {

@@ -4,14 +4,19 @@
 //! just been answered are likely to come back, so the most writes that were recently unanswered at once is taken as the number
 //! of writers. A batch waits for half of them: one half is then being committed while the requests of the other are processed.
 //! Up to three writers never wait.
+//!
+//! Proposals in the lane of Events are not urgent and do not count as writes. They wait for a batch of writes to take them along.
 
 use std::time::Duration;
 
 use kontiki_base::limits;
+use kontiki_replication::Lane;
 use tokio::time::Instant;
 
 /// How long a batch waits for further writes at most.
 const WRITE_DELAY: Duration = Duration::from_millis(2);
+/// How long Events wait for a write at most.
+const EVENT_DELAY: Duration = Duration::from_millis(4);
 /// After this long without an unanswered write, the writers are taken to have left.
 const IDLE_AFTER: Duration = Duration::from_millis(20);
 
@@ -19,6 +24,7 @@ const IDLE_AFTER: Duration = Duration::from_millis(20);
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Backlog {
     pub writes: usize,
+    pub events: usize,
     pub bytes: usize,
 }
 
@@ -27,6 +33,11 @@ impl Backlog {
     pub(super) fn is_enough(&self, wanted: usize) -> bool {
         self.writes >= wanted.max(1) || self.bytes >= limits::ENTRY_SOFT_BYTES
     }
+}
+
+/// The number of writes among proposals in these lanes.
+pub(super) fn count_writes(lanes: impl Iterator<Item = Lane>) -> usize {
+    lanes.filter(|lane| *lane != Lane::Events).count()
 }
 
 /// What to do with a backlog.
@@ -57,7 +68,7 @@ impl Pacer {
     }
 
     pub(super) fn pace(&mut self, backlog: Backlog, now: Instant) -> Pace {
-        if backlog.writes == 0 {
+        if backlog.writes + backlog.events == 0 {
             self.deadline = None;
             return Pace::Idle;
         }
@@ -67,8 +78,13 @@ impl Pacer {
         }
         self.observe(backlog);
         if !backlog.is_enough(self.wanted()) {
-            let deadline = *self.deadline.get_or_insert(now + WRITE_DELAY);
+            let delay = match backlog.writes {
+                0 => EVENT_DELAY,
+                _ => WRITE_DELAY,
+            };
+            let deadline = self.deadline.map_or(now + delay, |at| at.min(now + delay));
             if now < deadline {
+                self.deadline = Some(deadline);
                 return Pace::WaitUntil(deadline);
             }
             // The others did not come.
@@ -140,6 +156,25 @@ mod tests {
             ..writes(1)
         };
         assert_eq!(pacer.pace(full, later), Pace::Send);
+    }
+
+    #[test]
+    fn events_alone_leave_after_their_delay_and_hold_up_no_write() {
+        let now = Instant::now();
+        let events = |writes| Backlog {
+            writes,
+            events: 100,
+            bytes: 0,
+        };
+        let (mut pacer, deadline) = (after(1, now), now + EVENT_DELAY);
+        assert_eq!(pacer.pace(events(0), now), Pace::WaitUntil(deadline));
+        assert_eq!(pacer.pace(events(0), deadline), Pace::Send);
+        assert_eq!(pacer.pace(events(1), deadline), Pace::Send);
+
+        let mut pacer = after(64, now);
+        assert_eq!(pacer.pace(events(0), now), Pace::WaitUntil(deadline));
+        let sooner = Pace::WaitUntil(now + WRITE_DELAY);
+        assert_eq!(pacer.pace(events(1), now), sooner);
     }
 
     #[test]
