@@ -24,9 +24,9 @@ use crate::{MembershipError, machine, reads, types};
 type Reply = Result<Bytes, TransportError>;
 
 impl Inbound for Arc<Replica> {
-    fn request(&self, _from: ReplicaId, request: Request) -> BoxFuture<'static, Reply> {
+    fn request(&self, from: ReplicaId, request: Request) -> BoxFuture<'static, Reply> {
         let replica = Arc::clone(self);
-        async move { handle_request(&replica, request).await }.boxed()
+        async move { handle_request(&replica, from, request).await }.boxed()
     }
 
     fn append_stream(&self, _from: ReplicaId, mut requests: Messages) -> Messages {
@@ -88,7 +88,7 @@ impl Inbound for Arc<Replica> {
     }
 }
 
-/// Omits responses that repeat the previous one. The leader announces each commit immediately by a message without entries.
+/// Omits responses that repeat the previous one. The leader may announce a commit by a message without entries.
 /// Processing a response to that would cost the leader as much as a response to entries, and carry no new information.
 fn skip_repeats<E>(
     responses: impl Stream<Item = Result<StreamAppendResult<TypeConfig>, E>>,
@@ -114,7 +114,7 @@ fn check_admitted(replica: &Replica) -> Result<(), TransportError> {
     }
 }
 
-async fn handle_request(replica: &Arc<Replica>, request: Request) -> Reply {
+async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Request) -> Reply {
     check_admitted(replica)?;
     let payload = &request.payload;
     let raft = &replica.raft;
@@ -135,10 +135,10 @@ async fn handle_request(replica: &Arc<Replica>, request: Request) -> Reply {
             let rpc = types::decode(payload).map_err(refused)?;
             encode(raft.handle_transfer_leader(rpc).await.map_err(refused)?)
         }
-        RequestKind::Propose => forward::accept(replica, request.payload)
+        RequestKind::Propose => forward::accept(replica, from, request.payload)
             .await
             .map_err(refused),
-        RequestKind::ReadIndex => encode(reads::confirm(replica).await),
+        RequestKind::ReadIndex => encode(reads::answer(replica, from).await),
         RequestKind::ChangeMembership => {
             let change: Change = types::decode(payload).map_err(refused)?;
             let is_leader = replica.leadership.borrow().leader == Some(replica.config.replica_id);

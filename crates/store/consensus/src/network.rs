@@ -1,5 +1,6 @@
 //! openraft's network over a `Transport`.
 
+mod commits;
 mod unacknowledged;
 
 use std::future::Future;
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use async_stream::stream;
 use bytes::Bytes;
+pub(crate) use commits::AwaitedCommits;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
@@ -49,6 +51,7 @@ pub(crate) struct Network {
     pub encryptor: Encryptor,
     /// How long a follower supports a leader after hearing from it.
     pub lease: Duration,
+    pub awaited_commits: Arc<AwaitedCommits>,
     /// Provides the current membership. It is set once Raft has started.
     pub metrics: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
 }
@@ -146,6 +149,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         if !self.streams {
             return openraft::network::stream_append_sequential(self, input, option);
         }
+        let awaited = self.network.awaited_commits.of(self.peer.id);
+        let input = commits::coalesced(input, awaited, commits::COMMIT_DELAY);
         let unacknowledged = Arc::new(Unacknowledged::new(self.network.lease));
         let requests = unacknowledged::paced(input, Arc::clone(&unacknowledged)).boxed();
         Box::pin(async move {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kontiki_base::backoff::Backoff;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_replication::ReadError;
+use kontiki_replication::{ReadError, ReplicaId};
 use openraft::ReadPolicy;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep};
@@ -86,8 +86,15 @@ fn fail_expired(readers: &mut Vec<Reader>, reason: &ReadError) {
     }
 }
 
+/// Answers a follower's request for a read index, like `confirm`.
+pub(crate) async fn answer(replica: &Replica, from: ReplicaId) -> Option<u64> {
+    let next = confirm(replica).await?;
+    replica.awaited_commits.of(from).await_below(next);
+    Some(next)
+}
+
 /// Confirms leadership with a quorum and returns the read index plus one; `None` if this replica is no longer the leader.
-pub(crate) async fn confirm(replica: &Replica) -> Option<u64> {
+async fn confirm(replica: &Replica) -> Option<u64> {
     let round = replica.raft.get_read_linearizer(ReadPolicy::ReadIndex);
     let linearizer = tokio::time::timeout(ROUND_TIMEOUT, round)
         .await

@@ -19,6 +19,7 @@ use crate::Config;
 use crate::disk::LogStorage;
 use crate::disk::files::Files;
 use crate::machine::{self, Progress, Waiter};
+use crate::network::AwaitedCommits;
 use crate::proposer::{Lanes, Outcome, forward};
 use crate::runtime::random::ThreadRandom;
 use crate::runtime::watch;
@@ -38,6 +39,7 @@ pub(crate) struct Replica {
     pub transport: Arc<dyn Transport>,
     pub lanes: Arc<Lanes>,
     pub forwards: mpsc::Sender<forward::Item>,
+    pub awaited_commits: Arc<AwaitedCommits>,
     pub leadership: watch::Sender<Leadership>,
     pub calls: RwLock<HashMap<String, Arc<dyn CallHandler>>>,
     pub next_id: AtomicU64,

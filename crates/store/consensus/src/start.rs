@@ -18,7 +18,7 @@ use crate::disk::Disk;
 use crate::election::{fast_failover, lease_release};
 use crate::log::RaftLog;
 use crate::machine::Machine;
-use crate::network::Network;
+use crate::network::{AwaitedCommits, Network};
 use crate::proposer::{self, Lanes, forward};
 use crate::replica::Replica;
 use crate::runtime::random::ThreadRandom;
@@ -62,10 +62,12 @@ async fn start(
         ..
     } = disk;
     let metrics = Arc::new(std::sync::OnceLock::new());
+    let awaited_commits = Arc::new(AwaitedCommits::default());
     let network = Network {
         transport: Arc::clone(&transport),
         encryptor,
         lease: config.timing.election_max,
+        awaited_commits: Arc::clone(&awaited_commits),
         metrics: Arc::clone(&metrics),
     };
     let raft_log = RaftLog::new(log.clone(), shared.state.clone());
@@ -85,6 +87,7 @@ async fn start(
         transport,
         lanes: Arc::new(Lanes::default()),
         forwards,
+        awaited_commits,
         leadership: watch::Sender::new(Leadership::default()),
         calls: RwLock::new(HashMap::new()),
         // Random, so that ids of different replicas, and of one replica before and after a restart, do not collide.

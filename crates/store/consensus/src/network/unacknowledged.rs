@@ -6,6 +6,9 @@
 //! commits. An old response that arrives after a network failure or a pause could therefore make a deposed leader believe that it
 //! still leads, and it would serve stale reads. With this limit the recorded time is wrong by less than the lease, during which
 //! no other leader can be elected anyway.
+//!
+//! The messages that `commits` holds back or drops count too, since openraft has recorded them. They are only taken from openraft
+//! while no acknowledgement is overdue, like all others.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

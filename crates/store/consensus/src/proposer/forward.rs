@@ -177,7 +177,11 @@ async fn send(replica: &Replica, batch: Vec<Item>) {
 }
 
 /// Accepts forwarded proposals on the leader, and answers once the outcomes of all of them are known.
-pub(crate) async fn accept(replica: &Replica, payload: Bytes) -> std::io::Result<Bytes> {
+pub(crate) async fn accept(
+    replica: &Replica,
+    from: ReplicaId,
+    payload: Bytes,
+) -> std::io::Result<Bytes> {
     let mut rest = &payload[..];
     let mut accepted = Vec::new();
     while let Some(forward) = types::take::<Forward>(&mut rest)? {
@@ -194,7 +198,13 @@ pub(crate) async fn accept(replica: &Replica, payload: Bytes) -> std::io::Result
     }
     // The message may be much larger than the proposals that are still waiting, so free it now.
     drop(payload);
+    // The follower answers its clients once it has applied their proposals itself.
+    let awaited = replica.awaited_commits.of(from);
+    let _awaiting = awaited.await_all();
     let outcomes = join_all(accepted).await;
+    // The announcement of the commit may not have been sent yet.
+    let next_index = replica.machine.progress.borrow().next_index;
+    awaited.await_below(next_index);
     Ok(outcomes
         .into_iter()
         .flat_map(|outcome| types::encode(&outcome.unwrap_or(Outcome::Unknown)))
