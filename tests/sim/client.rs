@@ -118,7 +118,8 @@ fn update(object: &Object, unique: &str) -> Op {
     }
 }
 
-async fn write(world: &World, replica: Id, key: Key, unique: String) {
+/// Creates an object, or else updates or deletes it, and records the result.
+pub async fn write(world: &World, replica: Id, key: Key, unique: String) {
     let Some(store) = world.store(replica) else {
         return;
     };

@@ -137,6 +137,8 @@ pub struct History {
     pub applied_at: BTreeMap<Revision, Duration>,
     pub outages: Vec<Outage>,
     pub snapshots: u64,
+    /// How often a replica has applied a compressed entry.
+    pub compressed: u64,
     /// The highest term in which each replica has granted a vote.
     pub granted: BTreeMap<Id, u64>,
     /// The processes in which a disk write failed, by replica and generation.

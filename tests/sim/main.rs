@@ -40,6 +40,7 @@ use world::{LEASE, Scenario, Stats, World};
 const SEEDS: u64 = 1400;
 const PARTS: u64 = 4;
 const ISOLATED_LEADER_SEEDS: u64 = 20;
+const COMPRESSION_SEEDS: u64 = 20;
 /// Each known bug must be found within this many seeds. The rarest show in about one of a hundred, and any change of timing in
 /// the product deals all seeds anew. The search ends with the first seed that finds the bug.
 const SEEDS_PER_BUG: usize = 600;
@@ -79,6 +80,13 @@ fn leader_that_receives_nothing_is_replaced() {
         let elapsed = block_on(seed, World::isolate_leader(seed));
         // Its own lease, the lease that followers grant it, their election timeout, and one split vote.
         assert!(elapsed < 4 * LEASE, "seed {seed}: {elapsed:?}");
+    }
+}
+
+#[test]
+fn entries_are_compressed_from_format_3_on_and_survive_faults() {
+    for seed in 0..COMPRESSION_SEEDS {
+        block_on(seed, World::compress_entries(seed));
     }
 }
 

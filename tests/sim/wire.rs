@@ -39,6 +39,11 @@ pub fn command(entry: &Entry) -> Option<Command> {
     }
 }
 
+pub fn is_compressed(entry: &Entry) -> bool {
+    const COMPRESSED: u8 = 3;
+    matches!(decode(&entry.payload), Payload::Command(bytes) if bytes.first() == Some(&COMPRESSED))
+}
+
 pub fn payload(command: &Command) -> Bytes {
     encode(&Payload::Command(command.encode().into()))
 }

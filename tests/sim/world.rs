@@ -22,6 +22,7 @@ use crate::invariants::{INVARIANTS, agreement, convergence};
 use crate::process::{Process, RunningReplica, member};
 use crate::{client, control_plane, panics};
 
+mod compression;
 mod disks;
 mod faults;
 mod isolated_leader;

@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use super::log::Log;
 use super::{Durable, snapshot};
 use crate::bug::Bug;
-use crate::machine;
 use crate::process::Process;
+use crate::{machine, wire};
 
 /// One in this many batches is followed by a flush, as when the real database has too many pending changes.
 const FLUSH_ONE_IN: u64 = 12;
@@ -78,6 +78,7 @@ impl StateStorage for StoredState {
             }
             if let Some(entry) = self.log.entry(changes.position.index) {
                 machine::record_fences(&self.process.world, &entry, changes);
+                self.process.world.history().compressed += u64::from(wire::is_compressed(&entry));
             }
         }
         drop(image);

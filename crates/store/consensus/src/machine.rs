@@ -4,6 +4,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
@@ -90,6 +91,8 @@ pub(crate) struct Shared {
     pub waiters: Arc<Waiters>,
     pub progress: Arc<watch::Sender<Progress>>,
     pub term_progress: Arc<watch::Sender<TermProgress>>,
+    /// The size of all commands that were applied since the start, without compression.
+    pub applied_bytes: Arc<AtomicU64>,
     current: Arc<Mutex<Option<Snapshot>>>,
     /// Held while a snapshot is built and installed, so that a later snapshot always has the later state.
     building: Arc<Mutex<()>>,
@@ -115,6 +118,7 @@ impl Machine {
             waiters: Arc::default(),
             progress: Arc::new(watch::Sender::new(progress(&meta, 0))),
             term_progress: Arc::new(watch::Sender::new(term_progress(&progress(&meta, 0)))),
+            applied_bytes: Arc::default(),
             current: Arc::new(Mutex::new(disk.snapshot.take())),
             building: Arc::default(),
         };
@@ -162,6 +166,10 @@ impl Machine {
             }
             EntryPayload::Normal(data) => {
                 let command = Command::decode(data.command()).map_err(io::Error::other)?;
+                let size_bytes = command.size_bytes() as u64;
+                self.shared
+                    .applied_bytes
+                    .fetch_add(size_bytes, Ordering::Relaxed);
                 let ids = match &command {
                     Command::Batch { proposals } if !self.shared.waiters.is_empty() => {
                         proposals.iter().map(|proposal| proposal.id).collect()

@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::replica::Replica;
 
 const PERIOD: Duration = Duration::from_secs(1);
-/// The state is flushed once this many entries, or `FLUSH_BYTES` of log, are only in memory and in the log.
+/// The state is flushed once this many entries, or `FLUSH_BYTES` of expanded commands, are only in memory and in the log.
 const FLUSH_ENTRIES: u64 = 10_000;
 const FLUSH_BYTES: u64 = 32 << 20;
 /// A snapshot is made after this many bytes of log, even if they are few entries.
@@ -84,14 +84,15 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
     loop {
         ticks.tick().await;
         assert_log_positions(&replica);
-        let bytes = replica.log.bytes_appended();
+        let applied_bytes = replica.machine.applied_bytes.load(Ordering::Relaxed);
         let next_index = replica.machine.progress.borrow().next_index;
         let behind = next_index.saturating_sub(replica.machine.state.needed_from());
-        if behind >= FLUSH_ENTRIES || (behind > 0 && bytes - flushed_bytes >= FLUSH_BYTES) {
-            flushed_bytes = bytes;
+        if behind >= FLUSH_ENTRIES || (behind > 0 && applied_bytes - flushed_bytes >= FLUSH_BYTES) {
+            flushed_bytes = applied_bytes;
             let state = replica.machine.state.clone();
             let _ = replica.machine.host.blocking(move || state.flush()).await;
         }
+        let bytes = replica.log.bytes_appended();
         if bytes - snapshot_bytes >= SNAPSHOT_BYTES {
             snapshot_bytes = bytes;
             let _ = replica.raft.trigger().snapshot().await;

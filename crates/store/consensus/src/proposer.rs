@@ -19,7 +19,7 @@ use futures::{FutureExt, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_replication::Lane;
-use kontiki_state::Term;
+use kontiki_state::{Term, format};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use pacer::{Backlog, Pace, Pacer, count_writes};
@@ -28,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep_until};
 
+use crate::machine;
 use crate::types::{EntryData, Raft};
 
 /// Batches that are being written at the same time: one is synced to disk while the next one fills.
@@ -166,7 +167,7 @@ impl Queue {
 
 /// Writes proposals from the lanes to the log and reports their outcomes. All of this happens in one task: starting another
 /// task for each batch would delay Raft's own task, which is about to run.
-pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft) {
+pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft, machine: machine::Shared) {
     // Each batch yields the number of its writes.
     let mut in_flight = FuturesUnordered::<BoxFuture<'static, usize>>::new();
     let mut pacer = Pacer::default();
@@ -183,7 +184,7 @@ pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft) {
             if !batch.is_empty() {
                 let writes = count_writes(batch.iter().map(|item| item.lane));
                 pacer.sent(writes);
-                let submitted = submit(&raft, batch).await;
+                let submitted = submit(&raft, &machine, batch).await;
                 in_flight.push(submitted.map(move |()| writes).boxed());
             }
             continue;
@@ -209,7 +210,11 @@ async fn wait(pace: Pace) {
 }
 
 /// Passes a batch to Raft. The returned future reports the outcome to everyone who waits for a proposal in it.
-async fn submit(raft: &Raft, batch: Vec<Item>) -> impl Future<Output = ()> + Send + 'static {
+async fn submit(
+    raft: &Raft,
+    machine: &machine::Shared,
+    batch: Vec<Item>,
+) -> impl Future<Output = ()> + Send + use<> {
     let term = batch.iter().map(|item| item.term).max().unwrap_or_default();
     let (mut proposals, mut waiting) = (Vec::new(), Vec::new());
     for item in batch {
@@ -220,7 +225,10 @@ async fn submit(raft: &Raft, batch: Vec<Item>) -> impl Future<Output = ()> + Sen
             let _ = item.outcome.send(Outcome::NotProposed);
         }
     }
-    let data = EntryData::batch(&proposals);
+    let mut data = EntryData::batch(&proposals);
+    if machine.store.snapshot().format() >= format::COMPRESSION {
+        data = data.compressed(machine.encryptor.resources());
+    }
     let (responder, result) = ProgressResponder::complete_only();
     let write = raft.write(data).responder(responder).with_leader(term);
     let submitted = write.await;

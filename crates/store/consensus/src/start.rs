@@ -112,7 +112,8 @@ fn start_tasks(
     broken_connections: mpsc::Receiver<ReplicaId>,
 ) {
     let handle = || Arc::clone(replica);
-    let proposer = proposer::run(Arc::clone(&replica.lanes), replica.raft.clone());
+    let lanes = Arc::clone(&replica.lanes);
+    let proposer = proposer::run(lanes, replica.raft.clone(), replica.machine.clone());
     until_stopped(replica, TaskKind::Proposer, proposer);
     until_stopped(
         replica,

@@ -8,6 +8,7 @@ use std::{fmt, io};
 use bytes::Bytes;
 use kontiki_replication::{Member, ReplicaId};
 use kontiki_state::Command;
+use kontiki_state::resource_set::ResourceSet;
 use kontiki_storage as storage;
 use openraft::entry::RaftEntry;
 use openraft::raft::AppendEntriesRequest;
@@ -51,6 +52,11 @@ impl EntryData {
     /// The command of a batch of encoded proposals.
     pub(crate) fn batch(proposals: &[Bytes]) -> Self {
         Self::with_header(Command::encode_batch(proposals, HEADER_BYTES))
+    }
+
+    /// The same command compressed, unless `Command::compress` declines.
+    pub(crate) fn compressed(self, encrypted: &ResourceSet) -> Self {
+        Command::compress(self.command(), encrypted, HEADER_BYTES).map_or(self, Self::with_header)
     }
 
     /// Writes the header in front of a command that begins at `HEADER_BYTES`.

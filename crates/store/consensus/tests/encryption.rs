@@ -10,7 +10,7 @@ use std::path::Path;
 use common::{Cluster, TIMEOUT};
 use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_consensus::{Config, Consensus, EncryptionConfig, EncryptionStatus, Retention};
-use kontiki_replication::ReplicaId;
+use kontiki_replication::{Lane, ReplicaId};
 use kontiki_state::resource_set::ResourceSet;
 
 const SHORT: Retention = Retention {
@@ -154,6 +154,42 @@ async fn encryption_can_be_enabled_and_disabled_on_existing_data() {
         );
         assert_eq!(dir_contains(&cluster.dir(1), CANARY), readable, "after {n}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn compressed_entries_are_encrypted_once_their_resource_is() {
+    const SIZE_BYTES: usize = 256 << 10;
+    let mut cluster = Cluster::start(1).await;
+    cluster.stop(1).await;
+    let mut config = cluster.config(1);
+    config.encryption.resources = ResourceSet::NONE;
+    cluster.join(1, Consensus::start(config).await.unwrap());
+    cluster.read(1).await;
+    let replica = cluster.get(cluster.leader().await);
+    replica.offer_newest_format();
+    replica.raise_format().await.unwrap();
+    wait_migrated(replica, 0).await;
+    let large = common::create_with_size("large", SIZE_BYTES);
+    replica.propose(large, Lane::User).await.unwrap();
+    let expanded = [b'x'; 1024];
+    assert!(!dir_contains(&cluster.dir(1).join("log"), &expanded));
+    assert!(
+        replica
+            .encryption()
+            .await
+            .unwrap()
+            .entries
+            .encrypted
+            .is_empty()
+    );
+
+    cluster.stop(1).await;
+    cluster.launch(1).await;
+    cluster.read(1).await;
+    wait_migrated(cluster.get(1), 0).await;
+    let status = cluster.get(1).encryption().await.unwrap();
+    assert_eq!(status.entries.encrypted, [(status.keys[0].id, 1)].into());
+    assert!(cluster.contains(1, "large"));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

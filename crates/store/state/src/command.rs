@@ -4,6 +4,8 @@
 //! Entries are persisted and sent between replicas, so variants and fields may only be appended. `tests/golden/state-*.bin`
 //! contains entries that must stay readable forever.
 
+mod compressed;
+
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
@@ -271,9 +273,13 @@ impl Command {
         out
     }
 
-    /// Decodes an entry. No limits are checked: what was committed must be applied, even if this version would not accept it.
+    /// Decodes an entry, which may be compressed. The limits of proposals are not checked: what was committed must be applied,
+    /// even if this version would not accept it.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
-        wire::decode(bytes)
+        match bytes.split_first() {
+            Some((&compressed::VERSION, body)) => wire::decode(&compressed::expand(body)?),
+            _ => wire::decode(bytes),
+        }
     }
 }
 

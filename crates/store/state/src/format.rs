@@ -5,6 +5,7 @@
 //! |---|---|
 //! | 1 | everything of release 0.1.0 |
 //! | 2 | the operations `Attribute` and `Expire`, objects with a creator, and the records of the history |
+//! | 3 | compressed commands |
 
 use std::sync::Arc;
 
@@ -19,8 +20,10 @@ pub type Format = u32;
 pub const FIRST: Format = 1;
 /// The first format that keeps a history of changes.
 pub const HISTORY: Format = 2;
+/// The first format whose log entries may be compressed.
+pub const COMPRESSION: Format = 3;
 /// The newest format that this version reads. It reads all earlier ones too.
-pub const NEWEST: Format = 2;
+pub const NEWEST: Format = 3;
 
 /// The setting that holds the agreed format as a JSON number.
 const SETTING: &str = "format";

@@ -62,8 +62,8 @@ impl ResourceSet {
     }
 
     /// Whether a log entry may contain an object that must be encrypted. The name of an object's resource appears literally in
-    /// the entry, so no such object is ever missed. An entry may be encrypted unnecessarily if it happens to contain these
-    /// bytes.
+    /// the entry, even in a compressed one, so no such object is ever missed. An entry may be encrypted unnecessarily if it
+    /// happens to contain these bytes.
     pub fn may_appear_in(&self, payload: &[u8]) -> bool {
         self.0.iter().any(|pattern| match pattern {
             Pattern::Name(_, needle) => memmem::find(payload, needle).is_some(),

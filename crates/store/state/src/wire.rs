@@ -5,7 +5,7 @@
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The version of everything but objects that have a creator.
+/// The version of everything but objects that have a creator and compressed commands.
 pub(crate) const VERSION: u8 = 1;
 
 /// A command, result or object cannot be decoded, or exceeds a limit.

@@ -206,12 +206,12 @@ mod tests {
         assert_eq!(std::fs::read_to_string(&format).unwrap(), "1\n");
         dir.raise_format(2).unwrap();
         dir.raise_format(1).unwrap();
-        assert!(dir.raise_format(3).is_err());
+        assert!(dir.raise_format(4).is_err());
         assert_eq!(DataDir::open(temp.path(), &one).unwrap().format(), 2);
-        std::fs::write(&format, "3\n").unwrap();
+        std::fs::write(&format, "4\n").unwrap();
         let refused = DataDir::open(temp.path(), &one).unwrap_err().to_string();
         assert!(
-            refused.contains("format 3, this build knows up to 2"),
+            refused.contains("format 4, this build knows up to 3"),
             "{refused}"
         );
         assert!(DataDir::open_existing(temp.path()).is_err());

@@ -8,7 +8,7 @@ use serde::Deserialize;
 
 /// Describes this binary to whoever searches its file. `storeFormat` must be the newest format that it reads.
 const MARKER: &str = concat!(
-    r#"kontiki-build:{"storeFormat":2,"version":""#,
+    r#"kontiki-build:{"storeFormat":3,"version":""#,
     env!("KONTIKI_VERSION"),
     "\"}\0"
 );
