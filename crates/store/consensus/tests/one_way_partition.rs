@@ -16,7 +16,9 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{FutureExt as _, StreamExt as _};
 use kontiki_consensus::disk::Snapshot;
-use kontiki_consensus::transport::{Inbound, Messages, Peer, Request, Transport, TransportError};
+use kontiki_consensus::transport::{
+    Inbound, Messages, Peer, Request, RequestKind, Transport, TransportError,
+};
 use kontiki_consensus::{Consensus, Timing};
 use kontiki_replication::{CallError, CallStream, Member, ReplicaId};
 use parking_lot::RwLock;
@@ -210,6 +212,30 @@ async fn leader_that_cannot_receive_is_replaced() {
         "the old leader must catch up"
     );
     cluster.assert_equal().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn request_for_a_read_index_confirms_the_leader_only_in_its_term_and_from_a_voter() {
+    let (cluster, network, leader, others) = start().await;
+    // No heartbeat is answered from now on, and the leader hears of no later term.
+    network
+        .cut
+        .write()
+        .extend(others.iter().flat_map(|id| [(*id, leader), (leader, *id)]));
+    let term = cluster.get(leader).leadership().borrow().term;
+    let written = cluster.get(leader).store().snapshot().index();
+    let ask = async |from: ReplicaId, term: u64| {
+        let request = Request {
+            kind: RequestKind::ReadIndex,
+            payload: postcard::to_stdvec(&term).unwrap().into(),
+        };
+        let response = cluster.get(leader).inbound().request(from, request).await;
+        postcard::from_bytes::<Option<u64>>(&response.unwrap()).unwrap()
+    };
+    assert!(ask(others[0], term).await > Some(written));
+    assert_eq!(ask(others[0], term + 1).await, None);
+    assert_eq!(ask(9, term).await, None);
+    network.cut.write().clear();
 }
 
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
