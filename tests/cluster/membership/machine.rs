@@ -3,6 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig;
 use kontiki_config::{JoinConfig, ServerConfig};
@@ -140,8 +143,12 @@ impl Machine {
         self.write_sized(name, 0).await;
     }
 
+    /// Like `write`, with a value of about this size. It is random, so that compression does not shrink it in the log.
     pub async fn write_sized(&self, name: &str, size_bytes: usize) {
-        let data = json!({ "value": "x".repeat(size_bytes) });
+        // Base64 makes four characters of three bytes.
+        let words = (0..size_bytes * 3 / 4 / 8).map(|_| SystemRandom.bits());
+        let noise: Vec<u8> = words.flat_map(u64::to_le_bytes).collect();
+        let data = json!({ "value": STANDARD.encode(noise) });
         let body = json!({ "metadata": { "name": name }, "data": data }).to_string();
         eventually(&format!("{name} is written"), || async {
             let mut connection = self.client()?.connect().await.ok()?;
