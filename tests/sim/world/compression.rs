@@ -20,12 +20,12 @@ impl World {
     /// Checks that entries are compressed once the format allows it and no sooner, and that all invariants hold with them.
     pub async fn compress_entries(seed: u64) {
         let world = Self::bootstrap(seed, None).await;
-        world.write_large("before").await;
+        world.write_several("before").await;
         world.await_agreement().await;
         assert_eq!(world.history().compressed, 0);
 
         world.raise_format().await;
-        world.write_large("after").await;
+        world.write_several("after").await;
         world.await_agreement().await;
         assert!(world.history().compressed > 0);
 
@@ -56,6 +56,13 @@ impl World {
             n += 1;
             self.write_large(&n.to_string()).await;
             sleep(PAUSE).await;
+        }
+    }
+
+    /// A single write is not enough, because a client may abandon it before it reaches the log.
+    async fn write_several(&self, prefix: &str) {
+        for n in 0..4 {
+            self.write_large(&format!("{prefix}-{n}")).await;
         }
     }
 
