@@ -42,7 +42,7 @@ const PARTS: u64 = 4;
 const ISOLATED_LEADER_SEEDS: u64 = 20;
 const COMPRESSION_SEEDS: u64 = 20;
 /// Each known bug must be found within this many seeds. The rarest show in about one of a hundred, and any change of timing in
-/// the product deals all seeds anew. The search ends with the first seed that finds the bug.
+/// the product deals all seeds anew. The search ends once one of the bug's checkers has found it.
 const SEEDS_PER_BUG: usize = 600;
 
 fn scenario(seed: u64) -> Scenario {
@@ -112,20 +112,18 @@ fn find_known_bugs(half: usize) {
     for known in BUGS.iter().skip(half).step_by(2) {
         // Seeds of the same parity have the same scenario.
         let mut seeds = (known.first_seed..).step_by(2).take(SEEDS_PER_BUG);
-        let found = seeds.find_map(|seed| Some((seed, run_with_bug(known.bug, seed)?)));
         let name = known.name;
-        let Some((seed, Failure { checker, message })) = found else {
-            problems.push(format!("{name} is not found"));
-            continue;
-        };
-        let message = message.lines().next().unwrap_or_default();
-        eprintln!("{name}: seed {seed}: {checker}: {message:.160}");
-        // A failure elsewhere is luck, and does not show that the invariant is checked.
-        if !known.checkers.contains(&&*checker) {
+        let is_found = seeds.any(|seed| {
+            run_with_bug(known.bug, seed).is_some_and(|Failure { checker, message }| {
+                let message = message.lines().next().unwrap_or_default();
+                eprintln!("{name}: seed {seed}: {checker}: {message:.160}");
+                // A failure elsewhere is luck, and does not show that the invariant is checked.
+                known.checkers.contains(&&*checker)
+            })
+        });
+        if !is_found {
             let expected = known.checkers.join(" or ");
-            problems.push(format!(
-                "{name} is found by {checker} instead of {expected}, seed {seed}"
-            ));
+            problems.push(format!("{name} is not found by {expected}"));
         }
     }
     // The panic hook is silent after runs that are expected to fail.
