@@ -5,9 +5,11 @@
 //! applied an entry of a later term without seeing the proposal knows that it can safely propose it again (see `replica`).
 
 pub(crate) mod forward;
+mod pacer;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,14 +19,16 @@ use futures::{FutureExt, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_replication::Lane;
-use kontiki_state::Term;
+use kontiki_state::{Term, format};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
+use pacer::{Backlog, Pace, Pacer, count_writes};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, oneshot};
-use tokio::task::yield_now;
+use tokio::time::{Instant, sleep_until};
 
+use crate::machine;
 use crate::types::{EntryData, Raft};
 
 /// Batches that are being written at the same time: one is synced to disk while the next one fills.
@@ -57,6 +61,7 @@ pub(crate) enum Outcome {
 struct Item {
     /// An encoded `Proposal`.
     proposal: Bytes,
+    lane: Lane,
     term: Term,
     outcome: oneshot::Sender<Outcome>,
 }
@@ -65,7 +70,11 @@ struct Item {
 #[derive(Default)]
 pub(crate) struct Lanes {
     lanes: Mutex<[Queue; 3]>,
+    /// Wakes the proposer for the first proposal of a lane, and once a batch has enough. Waking it for each would cost a system
+    /// call per proposal.
     filled: Notify,
+    /// The number of writes that the proposer waits for.
+    wanted: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -96,12 +105,21 @@ impl Lanes {
         queue.bytes += size_bytes;
         queue.items.push_back(Item {
             proposal,
+            lane,
             term,
             outcome,
         });
+        let is_first = queue.items.len() == 1;
+        let is_enough = backlog(&lanes).is_enough(self.wanted.load(Ordering::Relaxed));
         drop(lanes);
-        self.filled.notify_one();
+        if is_first || is_enough {
+            self.filled.notify_one();
+        }
         Ok(receiver)
+    }
+
+    fn backlog(&self) -> Backlog {
+        backlog(&self.lanes.lock())
     }
 
     /// Takes the next batch: first each lane's share, then whatever else fits, in order of priority.
@@ -115,10 +133,16 @@ impl Lanes {
         for queue in lanes.iter_mut() {
             queue.take(&mut batch, &mut bytes, limits::ENTRY_SOFT_BYTES);
         }
-        if lanes.iter().any(|queue| !queue.items.is_empty()) {
-            self.filled.notify_one();
-        }
         batch
+    }
+}
+
+fn backlog(lanes: &[Queue; 3]) -> Backlog {
+    let [system, user, events] = lanes;
+    Backlog {
+        writes: system.items.len() + user.items.len(),
+        events: events.items.len(),
+        bytes: lanes.iter().map(|queue| queue.bytes).sum(),
     }
 }
 
@@ -143,29 +167,54 @@ impl Queue {
 
 /// Writes proposals from the lanes to the log and reports their outcomes. All of this happens in one task: starting another
 /// task for each batch would delay Raft's own task, which is about to run.
-pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft) {
-    let mut in_flight = FuturesUnordered::<BoxFuture<'static, ()>>::new();
+pub(crate) async fn run(lanes: Arc<Lanes>, raft: Raft, machine: machine::Shared) {
+    // Each batch yields the number of its writes.
+    let mut in_flight = FuturesUnordered::<BoxFuture<'static, usize>>::new();
+    let mut pacer = Pacer::default();
     loop {
+        let has_room = in_flight.len() < BATCHES_IN_FLIGHT;
+        let pace = if has_room {
+            pacer.pace(lanes.backlog(), Instant::now())
+        } else {
+            Pace::Idle
+        };
+        lanes.wanted.store(pacer.wanted(), Ordering::Relaxed);
+        if pace == Pace::Send {
+            let batch = lanes.take();
+            if !batch.is_empty() {
+                let writes = count_writes(batch.iter().map(|item| item.lane));
+                pacer.sent(writes);
+                let submitted = submit(&raft, &machine, batch).await;
+                in_flight.push(submitted.map(move |()| writes).boxed());
+            }
+            continue;
+        }
         tokio::select! {
             biased;
-            Some(()) = in_flight.next() => {}
-            () = lanes.filled.notified(), if in_flight.len() < BATCHES_IN_FLIGHT => {}
-        }
-        // A single proposal is written immediately. If another batch is already being written, tasks that are ready to run go
-        // first: they may add proposals, and a batch costs far more than the proposals in it.
-        if !in_flight.is_empty() {
-            yield_now().await;
-        }
-        let batch = lanes.take();
-        if !batch.is_empty() {
-            let submitted = submit(&raft, batch).await;
-            in_flight.push(submitted.boxed());
+            Some(writes) = in_flight.next() => {
+                pacer.observe(lanes.backlog());
+                pacer.answered(writes, Instant::now());
+            }
+            () = lanes.filled.notified(), if has_room => {}
+            () = wait(pace) => {}
         }
     }
 }
 
+/// Waits for the deadline of a batch, or for ever if there is none.
+async fn wait(pace: Pace) {
+    match pace {
+        Pace::WaitUntil(deadline) => sleep_until(deadline).await,
+        Pace::Idle | Pace::Send => std::future::pending().await,
+    }
+}
+
 /// Passes a batch to Raft. The returned future reports the outcome to everyone who waits for a proposal in it.
-async fn submit(raft: &Raft, batch: Vec<Item>) -> impl Future<Output = ()> + Send + 'static {
+async fn submit(
+    raft: &Raft,
+    machine: &machine::Shared,
+    batch: Vec<Item>,
+) -> impl Future<Output = ()> + Send + use<> {
     let term = batch.iter().map(|item| item.term).max().unwrap_or_default();
     let (mut proposals, mut waiting) = (Vec::new(), Vec::new());
     for item in batch {
@@ -176,7 +225,10 @@ async fn submit(raft: &Raft, batch: Vec<Item>) -> impl Future<Output = ()> + Sen
             let _ = item.outcome.send(Outcome::NotProposed);
         }
     }
-    let data = EntryData::batch(&proposals);
+    let mut data = EntryData::batch(&proposals);
+    if machine.store.snapshot().format() >= format::COMPRESSION {
+        data = data.compressed(machine.encryptor.resources());
+    }
     let (responder, result) = ProgressResponder::complete_only();
     let write = raft.write(data).responder(responder).with_leader(term);
     let submitted = write.await;
@@ -242,6 +294,19 @@ mod tests {
         let bytes: usize = batch.iter().map(|item| item.proposal.len()).sum();
         let soft = limits::ENTRY_SOFT_BYTES;
         assert!((soft..soft + 2000).contains(&bytes));
+    }
+
+    #[test]
+    fn events_leave_with_the_next_write() {
+        let (lanes, mut pacer, now) = (Lanes::default(), Pacer::default(), Instant::now());
+        let _event = lanes.push(Lane::Events, 1, proposal("e", 1)).unwrap();
+        assert!(lanes.filled.notified().now_or_never().is_some());
+        let pace = pacer.pace(lanes.backlog(), now);
+        assert!(matches!(pace, Pace::WaitUntil(_)), "{pace:?}");
+        let _write = lanes.push(Lane::User, 1, proposal("u", 1)).unwrap();
+        assert!(lanes.filled.notified().now_or_never().is_some());
+        assert_eq!(pacer.pace(lanes.backlog(), now), Pace::Send);
+        assert_eq!(lanes.take().len(), 2);
     }
 
     #[test]
