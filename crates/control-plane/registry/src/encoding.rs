@@ -6,12 +6,14 @@ use bytes::Bytes;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_apimachinery::size::Size;
 use kontiki_base::limits::OBJECT_BYTES;
+use kontiki_base::resources::PODS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{Header, Key, Object, Op, OpResult, Precondition, Revision};
 use serde_json::Value;
 
 use crate::errors::malformed;
+use crate::pod_header;
 use crate::validation::Validated;
 
 /// `serde_json` decodes at most 127 levels, the innermost of which can be an empty object. Requests are limited to far less,
@@ -150,7 +152,7 @@ pub fn header_of(kind: &Kind, object: &Value) -> Header {
         .map(|(key, value)| (key.into(), value.into()))
         .collect();
     labels.sort_unstable();
-    Header {
+    let mut header = Header {
         uid: meta.uid().into(),
         labels,
         fields: kind
@@ -160,7 +162,11 @@ pub fn header_of(kind: &Kind, object: &Value) -> Header {
             .collect(),
         owners: meta.owner_uids().map(Arc::from).collect(),
         deleting: meta.is_deleting(),
+    };
+    if kind.resource() == PODS {
+        pod_header::add_private_fields(&mut header, object);
     }
+    header
 }
 
 /// Compact JSON without `metadata.resourceVersion`. Equal objects give equal bytes, because `serde_json` sorts keys.

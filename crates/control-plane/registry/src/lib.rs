@@ -17,6 +17,7 @@ mod deletion;
 mod encoding;
 mod errors;
 mod names;
+pub mod pod_header;
 mod registry;
 mod services;
 pub mod testing;

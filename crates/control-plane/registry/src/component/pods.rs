@@ -17,6 +17,7 @@ use crate::admission::Operation;
 use crate::binding::copy_topology_labels;
 use crate::encoding::Encoded;
 use crate::errors::malformed;
+use crate::pod_header::outdates_digest;
 
 const STATUS: Option<Subresource> = Some(Subresource::Status);
 
@@ -87,7 +88,10 @@ impl Component {
             STATUS,
             &stored.key,
         );
-        if self.admission.handles(&write) || !pod::KIND.validate_status(&new, &old).is_empty() {
+        if self.admission.handles(&write)
+            || !pod::KIND.validate_status(&new, &old).is_empty()
+            || outdates_digest(&stored.header, &members, &old["status"], &new["status"])
+        {
             let mut whole = stored.value();
             whole["status"] = new["status"].take();
             return self.update(&pod::KIND, stored, whole, STATUS).await;
