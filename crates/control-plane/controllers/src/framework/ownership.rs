@@ -1,12 +1,15 @@
 //! Adoption and release: an owner adopts matching objects that have no controller, and releases objects that no longer match
 //! its selector (upstream's `ControllerRefManager`).
 
+use std::sync::Arc;
+
 use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta};
 use k8s_openapi::{Metadata, Resource};
 use kontiki_base::resources::REPLICA_SETS;
+use kontiki_registry::pod_header::sole_controller;
 use kontiki_state::Object;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -44,13 +47,29 @@ where
     O: Resource + Metadata<Ty = ObjectMeta>,
     T: Resource + Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static,
 {
+    let claimed = claim_objects::<O, T>(view, owner, selector, named, plan)?;
+    claimed.into_iter().map(typed).collect()
+}
+
+/// Like `claim_named`, but leaves the objects undecoded.
+pub fn claim_objects<O, T>(
+    view: &View<'_>,
+    owner: &Stored<O>,
+    selector: &LabelSelector,
+    named: &dyn Fn(&str) -> bool,
+    plan: &mut Plan,
+) -> Result<Vec<Arc<Object>>, Error>
+where
+    O: Resource + Metadata<Ty = ObjectMeta>,
+    T: Resource,
+{
     let is_owner_deleting = owner.metadata().deletion_timestamp.is_some();
     let mut claimed = Vec::new();
-    for object in view.controlled::<T>(owner.uid())? {
-        if selects(selector, object.metadata().labels.as_ref()) && named(object.name()) {
+    for object in controlled_objects::<T>(view, owner.uid())? {
+        if selects(selector, &object.header.labels) && named(&object.key.name) {
             claimed.push(object);
         } else if !is_owner_deleting {
-            release(&object.object, owner.uid(), plan);
+            release(&object, owner.uid(), plan);
         }
     }
     if is_owner_deleting {
@@ -67,14 +86,35 @@ where
             && is_orphan(&object)
         {
             adopt(&object, &to_value(&controller_ref(owner)), plan);
-            claimed.push(typed::<T>(object)?);
+            claimed.push(object);
         }
     }
     Ok(claimed)
 }
 
+/// Like `View::controlled`, but leaves the objects undecoded.
+pub fn controlled_objects<T: Resource>(
+    view: &View<'_>,
+    uid: &str,
+) -> Result<Vec<Arc<Object>>, Error> {
+    let resource = resource_of::<T>();
+    let is_ours = |metadata: &ObjectMeta| controller_of(metadata).is_some_and(|it| it.uid == uid);
+    let mut found = Vec::new();
+    for object in view.snapshot.by_owner(uid) {
+        if object.key.resource == resource
+            && (sole_controller(&object.header).is_some() || with_metadata(&object, is_ours)?)
+        {
+            found.push(object);
+        }
+    }
+    Ok(found)
+}
+
 /// Whether an object has no controller. It may have other owners.
 pub fn is_orphan(object: &Object) -> bool {
+    if sole_controller(&object.header).is_some() {
+        return false;
+    }
     let is_free = |metadata: &ObjectMeta| controller_of(metadata).is_none();
     object.header.owners.is_empty() || with_metadata(object, is_free).unwrap_or(false)
 }
@@ -118,12 +158,18 @@ pub fn controller_keys<T: Resource>(object: &Object) -> Vec<WorkKey> {
     if object.header.owners.is_empty() {
         return Vec::new();
     }
-    let key = |metadata: &ObjectMeta| {
-        let owner = controller_of(metadata)?;
-        let is_of_kind = owner.kind == T::KIND && owner.api_version == T::API_VERSION;
-        is_of_kind.then(|| WorkKey::new(object.key.namespace.clone(), owner.name.as_str()))
+    let key = |api_version: &str, kind: &str, name: &str| {
+        let is_of_kind = kind == T::KIND && api_version == T::API_VERSION;
+        is_of_kind.then(|| WorkKey::new(object.key.namespace.clone(), name))
     };
-    let key = with_metadata(object, key).ok().flatten();
+    let from_metadata = |metadata: &ObjectMeta| {
+        let owner = controller_of(metadata)?;
+        key(&owner.api_version, &owner.kind, &owner.name)
+    };
+    let key = match sole_controller(&object.header) {
+        Some(owner) => key(owner.api_version, owner.kind, owner.name),
+        None => with_metadata(object, from_metadata).ok().flatten(),
+    };
     key.into_iter().collect()
 }
 

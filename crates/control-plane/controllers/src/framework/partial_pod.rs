@@ -1,5 +1,5 @@
-//! A pod without those fields of its specification that only its node needs. Controllers and the scheduler, which look at every
-//! pod, share this decoded form; decoding the whole pod would take several times as long.
+//! A pod without those fields of its specification that only its node needs. Controllers and the scheduler use this form when
+//! the header does not suffice; decoding the whole pod would take several times as long.
 
 use std::collections::BTreeMap;
 use std::ops::Deref;

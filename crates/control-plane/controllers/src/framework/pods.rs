@@ -4,9 +4,12 @@
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 use kontiki_apimachinery::pod::{HasPhase, PodPhase};
+use kontiki_registry::pod_header::constraints_digest;
 use kontiki_state::Object;
+use serde::Deserialize;
 use serde_json::json;
 
+use crate::Error;
 use crate::framework::plan::{Plan, to_value};
 use crate::framework::view::{Stored, View, created_ms, to_ms};
 
@@ -25,6 +28,17 @@ pub fn burst(owner: &Object, limit: usize) -> usize {
 /// The phase of a stored pod, read from its header without decoding it.
 pub fn header_phase(pod: &Object) -> PodPhase {
     PodPhase::parse(pod.header.field("status.phase"))
+}
+
+/// Whether a stored pod may refer to PersistentVolumeClaims or, in its spec, to ResourceClaims. Only reads the header.
+pub fn may_have_claims(pod: &Object) -> bool {
+    constraints_digest(&pod.header).is_none()
+}
+
+/// Whether a word occurs anywhere in a stored pod, which is much faster to find out than decoding it. The word must have no
+/// characters that JSON escapes.
+pub fn mentions(pod: &Object, word: &str) -> bool {
+    str::from_utf8(&pod.bytes()).is_ok_and(|json| json.contains(word))
 }
 
 pub fn is_finished(pod: &Pod) -> bool {
@@ -56,28 +70,73 @@ pub fn is_ready(pod: &Pod) -> bool {
 }
 
 pub fn ready_since_ms(pod: &Pod) -> Option<u64> {
-    let ready = condition(pod, "Ready").filter(|ready| ready.status == "True")?;
-    Some(ready.last_transition_time.as_ref().map_or(0, to_ms))
-}
-
-/// The time until a ready pod is available: `Some(0)` if it already is, and `None` if it is not ready.
-pub fn available_in_ms(pod: &Pod, min_ready_seconds: i32, now_ms: u64) -> Option<u64> {
-    let since = ready_since_ms(pod)?;
-    let min_ready_ms = u64::try_from(min_ready_seconds).unwrap_or(0) * 1000;
-    if min_ready_ms == 0 {
-        // The node's clock, which `since` is from, may be ahead of ours.
-        return Some(0);
-    }
-    Some((since + min_ready_ms).saturating_sub(now_ms))
+    Readiness::of(pod).since_ms
 }
 
 /// Whether a pod has been ready for `min_ready_seconds`. If it is still waiting for that, requeues the key.
 pub fn is_available(pod: &Pod, min_ready_seconds: i32, now_ms: u64, plan: &mut Plan) -> bool {
-    let wait = available_in_ms(pod, min_ready_seconds, now_ms);
-    if let Some(wait) = wait.filter(|wait| *wait > 0) {
-        plan.requeue_after_ms(wait);
+    Readiness::of(pod).is_available(min_ready_seconds, now_ms, plan)
+}
+
+/// A pod's `Ready` condition.
+#[derive(Debug, Clone, Copy)]
+pub struct Readiness {
+    /// `None` if the pod is not ready.
+    pub since_ms: Option<u64>,
+}
+
+impl Readiness {
+    fn of(pod: &Pod) -> Self {
+        Self::from_condition(condition(pod, "Ready"))
     }
-    wait == Some(0)
+
+    /// Decodes only the conditions of a stored pod, and keeps only the result.
+    pub fn of_stored(pod: &Object) -> Result<Self, Error> {
+        #[derive(Deserialize)]
+        struct Parts {
+            status: Option<StatusParts>,
+        }
+        #[derive(Deserialize)]
+        struct StatusParts {
+            conditions: Option<Vec<PodCondition>>,
+        }
+        let decode = |pod: &Object| -> Result<Self, Error> {
+            let parts: Parts = serde_json::from_slice(&pod.bytes())
+                .map_err(|error| Error::Undecodable(format!("{pod:?}: {error}")))?;
+            let mut conditions = parts.status.iter().flat_map(|it| &it.conditions).flatten();
+            Ok(Self::from_condition(
+                conditions.find(|it| it.type_ == "Ready"),
+            ))
+        };
+        pod.project(decode).map(|readiness| *readiness)
+    }
+
+    fn from_condition(ready: Option<&PodCondition>) -> Self {
+        let since_ms = ready
+            .filter(|ready| ready.status == "True")
+            .map(|ready| ready.last_transition_time.as_ref().map_or(0, to_ms));
+        Self { since_ms }
+    }
+
+    /// The time until a ready pod is available: `Some(0)` if it already is, and `None` if it is not ready.
+    fn available_in_ms(self, min_ready_seconds: i32, now_ms: u64) -> Option<u64> {
+        let since = self.since_ms?;
+        let min_ready_ms = u64::try_from(min_ready_seconds).unwrap_or(0) * 1000;
+        if min_ready_ms == 0 {
+            // The node's clock, which `since` is from, may be ahead of ours.
+            return Some(0);
+        }
+        Some((since + min_ready_ms).saturating_sub(now_ms))
+    }
+
+    /// Whether the pod has been ready for `min_ready_seconds`. If it is still waiting for that, requeues the key.
+    pub fn is_available(self, min_ready_seconds: i32, now_ms: u64, plan: &mut Plan) -> bool {
+        let wait = self.available_in_ms(min_ready_seconds, now_ms);
+        if let Some(wait) = wait.filter(|wait| *wait > 0) {
+            plan.requeue_after_ms(wait);
+        }
+        wait == Some(0)
+    }
 }
 
 /// The time when a pod finished, as far as it is known (upstream's `getFinishedTime`): the end of its last container, or when
@@ -245,8 +304,14 @@ mod tests {
         let pod: Pod = serde_json::from_value(json!({"status": {"conditions": [ready]}})).unwrap();
         let since = ready_since_ms(&pod).unwrap();
         let hour_before = since - 3_600_000;
-        assert_eq!(available_in_ms(&pod, 0, hour_before), Some(0));
-        assert_eq!(available_in_ms(&pod, 5, since + 1000), Some(4000));
-        assert_eq!(available_in_ms(&pod, 5, since + 6000), Some(0));
+        assert_eq!(Readiness::of(&pod).available_in_ms(0, hour_before), Some(0));
+        assert_eq!(
+            Readiness::of(&pod).available_in_ms(5, since + 1000),
+            Some(4000)
+        );
+        assert_eq!(
+            Readiness::of(&pod).available_in_ms(5, since + 6000),
+            Some(0)
+        );
     }
 }

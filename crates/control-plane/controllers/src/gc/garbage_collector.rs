@@ -9,6 +9,7 @@ use std::sync::Arc;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kontiki_apimachinery::meta::{FOREGROUND_FINALIZER, ORPHAN_FINALIZER, remove_finalizer};
 use kontiki_base::resources::{NAMESPACES, ResourceId};
+use kontiki_registry::pod_header::sole_controller;
 use kontiki_scheme::kind::Kind;
 use kontiki_state::Key;
 use serde_json::Value;
@@ -92,9 +93,9 @@ fn affected_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
         keys.push(key_of(object));
     }
     if !object.header.owners.is_empty()
-        && let Ok(references) = with_metadata(object, |it| it.owner_references.clone())
+        && let Ok(references) = owner_references(object)
     {
-        let owners = references.iter().flatten();
+        let owners = references.iter();
         let owners: Vec<Owner> = owners.map(|owner| look_up(view, object, owner)).collect();
         if owners.iter().any(|owner| !matches!(owner, Owner::Solid)) && !gone {
             keys.push(key_of(object));
@@ -106,6 +107,20 @@ fn affected_keys(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
         keys.extend(waiting.map(|owner| key_of(&owner)));
     }
     keys
+}
+
+/// The references to an object's owners, as far as `look_up` reads them.
+fn owner_references(object: &Object) -> Result<Vec<OwnerReference>, Error> {
+    let Some(owner) = sole_controller(&object.header) else {
+        return with_metadata(object, |it| it.owner_references.clone().unwrap_or_default());
+    };
+    Ok(vec![OwnerReference {
+        api_version: owner.api_version.into(),
+        kind: owner.kind.into(),
+        name: owner.name.into(),
+        uid: owner.uid.into(),
+        ..OwnerReference::default()
+    }])
 }
 
 /// What an owner reference points to.

@@ -12,7 +12,7 @@ use kontiki_kinds::resource::extended;
 use serde_json::{Value, json};
 
 use crate::framework::ownership::controller_keys;
-use crate::framework::pods::{controller_ref, is_finished};
+use crate::framework::pods::{controller_ref, header_phase, is_finished, may_have_claims};
 use crate::framework::prelude::*;
 
 /// The maximum length of a claim's `generateName`.
@@ -125,6 +125,9 @@ fn is_done(pod: &Pod) -> bool {
 }
 
 fn if_templated(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    if !may_have_claims(object) {
+        return Vec::new();
+    }
     let pod = object.typed::<PartialPod>();
     let wants = |entry: &PodResourceClaim| entry.resource_claim_template_name.is_some();
     let is_relevant = pod.is_ok_and(|pod| pod_claims(&pod).iter().any(wants));
@@ -214,6 +217,11 @@ impl Controller for ClaimConsumers {
 
 /// Maps a finished or deleted pod to its claims.
 fn claims_of_finished_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    // `may_have_claims` does not help here, because the claim for extended resources is only named in the status.
+    let may_be_done = header_phase(object).is_terminal() || object.header.deleting;
+    if view.snapshot.count(CLAIMS) == 0 || !(may_be_done || view.is_gone(object)) {
+        return Vec::new();
+    }
     let Ok(pod) = object.typed::<PartialPod>() else {
         return Vec::new();
     };

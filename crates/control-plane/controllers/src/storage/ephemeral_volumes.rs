@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};
 
 use crate::framework::ownership::controller_keys;
-use crate::framework::pods::controller_ref;
+use crate::framework::pods::{controller_ref, may_have_claims};
 use crate::framework::prelude::*;
 
 /// Its work keys are pods.
@@ -70,6 +70,9 @@ fn templated(pod: &Pod) -> impl Iterator<Item = &Volume> {
 }
 
 fn if_has_ephemeral_volumes(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    if !may_have_claims(object) {
+        return Vec::new();
+    }
     let pod = object.typed::<PartialPod>();
     let is_relevant =
         !object.header.deleting && pod.is_ok_and(|pod| templated(&pod).next().is_some());

@@ -2,6 +2,7 @@
 //! ReplicationControllers, which differ only in their types.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
@@ -11,10 +12,9 @@ use kontiki_apimachinery::json;
 use serde::de::DeserializeOwned;
 
 use crate::commit::REPLICA_FAILURE;
-use crate::framework::ownership::claim;
+use crate::framework::ownership::{claim_objects, controlled_objects};
 use crate::framework::pods::{
-    burst, controller_ref, deletion_rank, from_template, is_active, is_available, is_finished,
-    is_ready, name_prefix,
+    Readiness, burst, controller_ref, deletion_rank, from_template, header_phase, name_prefix,
 };
 use crate::framework::prelude::*;
 use crate::framework::selector;
@@ -52,13 +52,12 @@ pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, 
     if selector::is_empty(&desired.selector) {
         return Ok(plan);
     }
-    let claimed = claim::<T, PartialPod>(view, &set, &desired.selector, &mut plan)?;
-    let terminating_pods = claimed
+    let claimed = claim_objects::<T, Pod>(view, &set, &desired.selector, &|_| true, &mut plan)?;
+    let terminating = claimed
         .iter()
-        .filter(|pod| pod.metadata.deletion_timestamp.is_some() && !is_finished(pod));
-    let terminating = terminating_pods.count();
-    let mut active: Vec<Stored<PartialPod>> =
-        claimed.into_iter().filter(|pod| is_active(pod)).collect();
+        .filter(|pod| pod.header.deleting && !header_phase(pod).is_terminal())
+        .count();
+    let mut active: Vec<Arc<Object>> = claimed.into_iter().filter(|pod| is_active(pod)).collect();
     let count = usize::try_from(desired.replicas).unwrap_or(0);
     if set.metadata().deletion_timestamp.is_none() {
         if active.len() < count {
@@ -94,14 +93,15 @@ fn create_pods<T: Replicated>(
 fn delete_pods<T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,
-    active: &[Stored<PartialPod>],
+    active: &[Arc<Object>],
     count: usize,
     plan: &mut Plan,
-) -> Result<Vec<Stored<PartialPod>>, Error> {
+) -> Result<Vec<Arc<Object>>, Error> {
     let related = related_per_node(view, set, active)?;
-    let mut ranked: Vec<&Stored<PartialPod>> = active.iter().collect();
+    let decoded = active.iter().cloned().map(typed::<PartialPod>);
+    let mut ranked = decoded.collect::<Result<Vec<_>, _>>()?;
     ranked.sort_by_cached_key(|pod| {
-        let rank = node_of(pod)
+        let rank = node_of(&pod.object)
             .and_then(|node| related.get(node))
             .copied()
             .unwrap_or(0);
@@ -113,21 +113,28 @@ fn delete_pods<T: Replicated>(
         let message = format!("Deleted pod: {}", pod.name());
         plan.event(set, "SuccessfulDelete", message);
     }
-    Ok(remaining.into_iter().cloned().collect())
+    Ok(remaining.into_iter().map(|pod| pod.object).collect())
 }
 
-fn node_of(pod: &Pod) -> Option<&str> {
-    pod.spec.as_ref()?.node_name.as_deref()
+/// Whether a pod is neither finished nor being deleted.
+fn is_active(pod: &Object) -> bool {
+    !pod.header.deleting && !header_phase(pod).is_terminal()
+}
+
+fn node_of(pod: &Object) -> Option<&str> {
+    pod.header
+        .field("spec.nodeName")
+        .filter(|it| !it.is_empty())
 }
 
 /// Counts the active pods of this set and its siblings by node. Pods on fuller nodes are deleted first.
 fn related_per_node<T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,
-    active: &[Stored<PartialPod>],
+    active: &[Arc<Object>],
 ) -> Result<BTreeMap<String, usize>, Error> {
     let mut counts: BTreeMap<String, usize> = BTreeMap::new();
-    let mut count = |pods: &[Stored<PartialPod>]| {
+    let mut count = |pods: &[Arc<Object>]| {
         for node in pods
             .iter()
             .filter(|pod| is_active(pod))
@@ -140,7 +147,7 @@ fn related_per_node<T: Replicated>(
     if let Some(owner) = controller_of(set.metadata()) {
         for sibling in view.controlled::<T>(&owner.uid)? {
             if sibling.uid() != set.uid() {
-                count(&view.controlled::<PartialPod>(sibling.uid())?);
+                count(&controlled_objects::<Pod>(view, sibling.uid())?);
             }
         }
     }
@@ -152,7 +159,7 @@ fn status<T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,
     desired: &ReplicaSpec,
-    active: &[Stored<PartialPod>],
+    active: &[Arc<Object>],
     terminating: usize,
     plan: &mut Plan,
 ) -> Result<ReplicaSetStatus, Error> {
@@ -163,14 +170,18 @@ fn status<T: Replicated>(
             .and_then(|metadata| metadata.labels.clone()),
         match_expressions: None,
     };
-    let available = active
+    let readiness = active
         .iter()
-        .filter(|pod| is_available(pod, desired.min_ready_seconds, view.now_ms, plan))
+        .map(|pod| Readiness::of_stored(pod))
+        .collect::<Result<Vec<_>, _>>()?;
+    let available = readiness
+        .iter()
+        .filter(|it| it.is_available(desired.min_ready_seconds, view.now_ms, plan))
         .count();
     let some = |count: usize| (count > 0).then_some(count as i32);
     let labeled = active
         .iter()
-        .filter(|pod| selects(&template, pod.metadata.labels.as_ref()));
+        .filter(|pod| selects(&template, &pod.header.labels));
     let mut stored: ReplicaSetStatus = json::decode(set.object.value().get("status"))?;
     if let Some(conditions) = &mut stored.conditions {
         conditions.retain(|condition| condition.type_.as_deref() != Some(REPLICA_FAILURE));
@@ -178,7 +189,7 @@ fn status<T: Replicated>(
     Ok(ReplicaSetStatus {
         replicas: active.len() as i32,
         fully_labeled_replicas: some(labeled.count()),
-        ready_replicas: some(active.iter().filter(|pod| is_ready(pod)).count()),
+        ready_replicas: some(readiness.iter().filter(|it| it.since_ms.is_some()).count()),
         available_replicas: some(available),
         // Zero is reported too, because an absent field means unknown.
         terminating_replicas: desired.reports_terminating.then_some(terminating as i32),

@@ -18,7 +18,7 @@ use kontiki_base::resources::{
 
 use super::{attachments_of, driver_of, volume_of_attachment, volumes_of_driver};
 use crate::framework::nodes::is_out_of_service;
-use crate::framework::pods::is_finished;
+use crate::framework::pods::{is_finished, may_have_claims};
 use crate::framework::prelude::*;
 
 /// After a node has been unreachable for this long, its volumes are considered unused (upstream's `maxWaitForUnmountDuration`).
@@ -226,6 +226,9 @@ fn volume_of_claim(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 }
 
 fn volumes_of_pod(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    if !may_have_claims(object) {
+        return Vec::new();
+    }
     let Ok(pod) = object.typed::<PartialPod>() else {
         return Vec::new();
     };

@@ -6,6 +6,7 @@ use kontiki_apimachinery::volumes::{PVC_PROTECTION_FINALIZER, pod_claim_names};
 use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS};
 
 use super::protect;
+use crate::framework::pods::may_have_claims;
 use crate::framework::prelude::*;
 
 pub struct ClaimProtection;
@@ -40,6 +41,9 @@ fn uses(pod: &Pod, claim: &str) -> bool {
 
 /// Maps a pod to those of its claims that are being deleted.
 fn terminating_claims(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    if !may_have_claims(object) {
+        return Vec::new();
+    }
     let Ok(pod) = object.typed::<PartialPod>() else {
         return Vec::new();
     };

@@ -1,9 +1,12 @@
 //! The steps of a rollout. Each reconcile takes one step, and the changes that it causes trigger the next reconcile.
 
+use k8s_openapi::api::core::v1::Pod;
+
 use super::Reconciler;
 use super::replica_sets::WorkingSet;
-use crate::framework::pods::is_finished;
-use crate::{Error, PartialPod};
+use crate::Error;
+use crate::framework::ownership::controlled_objects;
+use crate::framework::pods::header_phase;
 
 impl Reconciler<'_> {
     /// Scales the new ReplicaSet up within `maxSurge`, then the old ones down within `maxUnavailable`.
@@ -47,8 +50,8 @@ impl Reconciler<'_> {
 
     fn old_pods_running(&self) -> Result<bool, Error> {
         for set in &self.old {
-            let pods = self.view.controlled::<PartialPod>(set.uid())?;
-            if pods.iter().any(|pod| !is_finished(pod)) {
+            let pods = controlled_objects::<Pod>(self.view, set.uid())?;
+            if pods.iter().any(|pod| !header_phase(pod).is_terminal()) {
                 return Ok(true);
             }
         }

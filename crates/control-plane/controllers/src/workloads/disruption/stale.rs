@@ -5,7 +5,7 @@ use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::resources::PODS;
 use serde_json::{Value, json};
 
-use crate::framework::pods::{condition, is_finished};
+use crate::framework::pods::{condition, is_finished, mentions};
 use crate::framework::prelude::*;
 
 const CONDITION: &str = "DisruptionTarget";
@@ -64,6 +64,9 @@ impl Controller for StaleTargets {
 
 /// Only pods with the condition are reconciled, which are few.
 fn if_target(view: &View<'_>, pod: &Object) -> Vec<WorkKey> {
+    if !mentions(pod, CONDITION) {
+        return Vec::new();
+    }
     let partial = pod.typed::<PartialPod>();
     if partial.is_ok_and(|pod| condition(&pod, CONDITION).is_some()) {
         own_key(view, pod)

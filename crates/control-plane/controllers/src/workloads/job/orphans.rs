@@ -4,10 +4,13 @@ use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::resources::{JOBS, PODS};
+use kontiki_registry::pod_header::sole_controller;
 
+use super::FINALIZER;
 use super::count::tracked;
 use super::pods::release;
 use crate::framework::ownership::pod_to_jobs;
+use crate::framework::pods::mentions;
 use crate::framework::prelude::*;
 
 /// Its work keys are pods.
@@ -50,6 +53,10 @@ fn is_orphan(view: &View<'_>, object: &Object, pod: &Pod) -> Result<bool, Error>
 }
 
 fn if_orphan(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    let has_other_owner = sole_controller(&object.header).is_some_and(|it| it.kind != Job::KIND);
+    if has_other_owner || !mentions(object, FINALIZER) {
+        return Vec::new();
+    }
     let pod = object.typed::<PartialPod>();
     let is_orphan = pod.is_ok_and(|pod| is_orphan(view, object, &pod).unwrap_or(false));
     is_orphan
