@@ -3,12 +3,16 @@
 //! Events move into the feed's own backlog as soon as they are applied. The store's rings cover less than a second of a busy
 //! cluster, and a single step of a controller may take longer. Only a reader that is behind by the whole backlog has to
 //! start over. That must be rare: going through a million objects takes so long that the reader falls behind again.
+//!
+//! Most writes of ConfigMaps, Secrets, Leases and Events concern no controller. They are delivered like all others, but wake the
+//! reader only after a delay, so that it is not woken for each of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use kontiki_base::resources::ResourceId;
-use kontiki_state::{Event, Interest, Revision, Store, Subscription};
+use kontiki_base::resources::{CONFIG_MAPS, EVENTS, LEASES, ResourceId, SECRETS};
+use kontiki_state::{Event, EventKind, Interest, Revision, Store, Subscription};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -16,6 +20,9 @@ use tokio::sync::Notify;
 const BACKLOG_EVENTS: usize = 1 << 18;
 /// The maximum total size of their objects. They take much less memory, because most are also stored, or similar to others.
 const BACKLOG_BYTES: usize = 1 << 30;
+
+/// How long events that are not urgent may wait for the reader.
+const MAX_WAKE_DELAY: Duration = Duration::from_millis(25);
 
 /// A watch on a set of resources.
 pub struct Feed {
@@ -28,6 +35,8 @@ struct Shared {
     store: Store,
     backlog: Mutex<Backlog>,
     notify: Notify,
+    /// Notified instead of `notify` if the first events of the backlog are not urgent.
+    notify_later: Notify,
 }
 
 #[derive(Default)]
@@ -54,6 +63,7 @@ impl Feed {
             store: store.clone(),
             backlog: Mutex::default(),
             notify: Notify::new(),
+            notify_later: Notify::new(),
         };
         let mut feed = Self {
             shared: Arc::new(shared),
@@ -84,9 +94,17 @@ impl Feed {
         added
     }
 
-    /// Waits until there may be new events.
+    /// Waits until there may be new events. A caller that cancels this must call `take` before it waits again.
     pub async fn changed(&self) {
-        self.shared.notify.notified().await;
+        let later = async {
+            self.shared.notify_later.notified().await;
+            tokio::time::sleep(MAX_WAKE_DELAY).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.shared.notify.notified() => {}
+            () = later => {}
+        }
     }
 
     /// Takes the events that arrived since the last call.
@@ -115,20 +133,37 @@ impl Shared {
     fn collect(&self, resource: &ResourceId) {
         let mut guard = self.backlog.lock();
         let backlog = &mut *guard;
+        let was_empty = backlog.events.is_empty();
+        let mut can_wait = false;
         if !backlog.has_gap
             && let Some(cursor) = backlog.cursors.get_mut(resource)
         {
             match self.store.events_since(resource, *cursor, usize::MAX) {
                 Ok(events) => {
                     *cursor = events.last().map_or(*cursor, |last| last.revision);
+                    let has_urgent = events.iter().any(|event| is_urgent(event));
                     backlog.add(events);
+                    can_wait = !has_urgent && !backlog.has_gap;
                 }
                 Err(_) => backlog.has_gap = true,
             }
         }
         drop(guard);
-        self.notify.notify_one();
+        if !can_wait {
+            self.notify.notify_one();
+        } else if was_empty {
+            self.notify_later.notify_one();
+        }
     }
+}
+
+/// Whether a controller is likely to react to an event.
+fn is_urgent(event: &Event) -> bool {
+    let (resource, header) = (&event.object.key.resource, &event.object.header);
+    ![CONFIG_MAPS, EVENTS, LEASES, SECRETS].contains(&resource)
+        || event.kind == EventKind::Deleted
+        || header.deleting
+        || !header.owners.is_empty()
 }
 
 impl Backlog {
@@ -143,7 +178,8 @@ impl Backlog {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kontiki_base::resources::{NODES, PODS, SECRETS};
+    use futures::FutureExt as _;
+    use kontiki_base::resources::{NODES, PODS};
     use kontiki_state::{Command, Header, Key, Op, Precondition, Proposal};
 
     use super::*;
@@ -187,6 +223,25 @@ mod tests {
         create(&store, "nodes", "d");
         create(&store, "secrets", "e");
         create(&store, "pods", "f");
+        assert_eq!(taken(&mut feed), ["e", "f"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn reader_is_woken_later_for_events_that_are_not_urgent() {
+        let store = Store::default();
+        let mut feed = Feed::start(&store, &[SECRETS.clone(), PODS.clone()]);
+        for names in [["a", "b"], ["c", "d"]] {
+            let mut changed = Box::pin(feed.changed());
+            for name in names {
+                create(&store, "secrets", name);
+                assert_eq!(changed.as_mut().now_or_never(), None);
+            }
+            changed.await;
+            assert_eq!(taken(&mut feed), names);
+        }
+        create(&store, "secrets", "e");
+        create(&store, "pods", "f");
+        assert_eq!(feed.changed().now_or_never(), Some(()));
         assert_eq!(taken(&mut feed), ["e", "f"]);
     }
 

@@ -31,8 +31,11 @@ use kontiki_scheduler::Profile;
 use kontiki_state::{Snapshot, Term};
 pub use placement::{Placement, place};
 use serde_json::Value;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
+
+/// How long a new leader's controllers wait for the scheduler to read all objects.
+const MAX_SCHEDULER_HEAD_START: Duration = Duration::from_secs(3);
 
 /// Returns the time of a node's last heartbeat, in Unix milliseconds.
 pub type Heartbeats = Arc<dyn Fn(&str) -> Option<u64> + Send + Sync>;
@@ -132,7 +135,13 @@ pub async fn run<B: ReplicatedStore + Clone>(
 /// controllers. Dropping this aborts both.
 async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader_term: LeaderTerm) {
     let controllers = controllers_loop::run(backend.clone(), options.clone(), leader_term);
-    let scheduler = scheduler_loop::run(backend.clone(), options.clone(), leader_term);
+    let (loaded, scheduler_loaded) = oneshot::channel();
+    let controllers = async {
+        // The scheduler decides nothing until it has read all pods, and the controllers' own relist would slow that down.
+        let _ = tokio::time::timeout(MAX_SCHEDULER_HEAD_START, scheduler_loaded).await;
+        controllers.await
+    };
+    let scheduler = scheduler_loop::run(backend.clone(), options.clone(), leader_term, loaded);
     let mut controllers = AbortOnDrop(spawn(TaskKind::Controller, controllers));
     let mut scheduler = AbortOnDrop(spawn(TaskKind::Scheduler, scheduler));
     tokio::select! {

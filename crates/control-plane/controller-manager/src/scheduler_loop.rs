@@ -10,18 +10,17 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use k8s_openapi::api::core::v1::Pod;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::Random;
 use kontiki_base::resources::ResourceId;
-use kontiki_controllers::{EventRecord, PartialPod};
+use kontiki_controllers::EventRecord;
 use kontiki_registry::{Actor, Component};
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
-use kontiki_scheduler::{Decision, Object, PodRef, Scheduler, WATCHED_RESOURCES};
+use kontiki_scheduler::{Decision, PodRef, Scheduler, WATCHED_RESOURCES};
 use kontiki_state::{EventKind, OpResult, Proposal};
-use serde::de::DeserializeOwned;
+use tokio::sync::oneshot;
 
 use crate::events::Events;
 use crate::feed::{Feed, FeedUpdate};
@@ -29,6 +28,10 @@ use crate::placement::devices::{self, Binding, Group};
 use crate::placement::place;
 use crate::sweep::Sweep;
 use crate::{Ended, LeaderTerm, Options};
+
+mod stored;
+
+use stored::observe;
 
 /// The source component of the scheduler's events.
 const COMPONENT: &str = "default-scheduler";
@@ -38,40 +41,6 @@ const MAX_IN_FLIGHT: usize = 3;
 const MAX_BINDINGS_BYTES: usize = limits::PROPOSAL_BYTES / 2;
 /// Delays between attempts to find out the outcome of bindings.
 const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
-
-/// Adapts a stored object to the scheduler's `Object` trait.
-struct StoredObject<'a>(&'a kontiki_state::Object);
-
-impl Object for StoredObject<'_> {
-    fn resource(&self) -> &ResourceId {
-        &self.0.key.resource
-    }
-
-    fn namespace(&self) -> &str {
-        &self.0.key.namespace
-    }
-
-    fn name(&self) -> &str {
-        &self.0.key.name
-    }
-
-    fn uid(&self) -> &str {
-        &self.0.header.uid
-    }
-
-    fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>> {
-        let typed = self.0.typed();
-        if let Err(error) = &typed {
-            tracing::warn!(%error, key = ?self.0.key, "an object cannot be decoded; the scheduler uses its previous state");
-        }
-        typed.ok()
-    }
-
-    /// Uses the same type as the controllers, so each revision of a pod is decoded only once.
-    fn pod(&self) -> Option<Arc<Pod>> {
-        self.typed::<PartialPod>().map(|pod| pod.shared())
-    }
-}
 
 /// The purpose of a proposal. The scheduler is informed of the outcome by the pod's uid.
 enum Purpose {
@@ -126,11 +95,12 @@ async fn propose_until_known<B: ReplicatedStore + Clone>(
     }
 }
 
-/// Runs until fenced.
+/// Runs until fenced. Notifies `loaded` once the scheduler knows all objects.
 pub async fn run<B: ReplicatedStore + Clone>(
     backend: B,
     options: Options,
     leader_term: LeaderTerm,
+    loaded: oneshot::Sender<()>,
 ) -> Ended {
     let resources = WATCHED_RESOURCES.map(ResourceId::clone);
     let feed = Feed::start(backend.store(), &resources);
@@ -147,6 +117,8 @@ pub async fn run<B: ReplicatedStore + Clone>(
         events: Events::new(Actor::Scheduler),
     };
     this.sweep.add(resources);
+    this.catch_up().await;
+    let _ = loaded.send(()); // the receiver may have stopped waiting
     loop {
         this.catch_up().await;
         this.decide().await;
@@ -170,7 +142,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         while !self.sweep.is_done() {
             let now_ms = self.monotonic_ms();
             for object in self.sweep.next_slice(&self.backend.store().snapshot()) {
-                self.scheduler.observe(&StoredObject(&object), true, now_ms);
+                observe(&mut self.scheduler, &object, true, now_ms);
             }
             if !self.sweep.is_done() {
                 tokio::task::yield_now().await;
@@ -193,8 +165,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         let now_ms = self.monotonic_ms();
         for event in events {
             let exists = event.kind != EventKind::Deleted;
-            self.scheduler
-                .observe(&StoredObject(&event.object), exists, now_ms);
+            observe(&mut self.scheduler, &event.object, exists, now_ms);
         }
     }
 

@@ -4,6 +4,7 @@ pub(crate) mod devices;
 pub(crate) mod label_index;
 pub(crate) mod node_table;
 pub(crate) mod pod_counters;
+pub(crate) mod selector_index;
 pub(crate) mod slot_map;
 pub(crate) mod sparse_counts;
 pub(crate) mod topology_column;
@@ -11,7 +12,7 @@ pub(crate) mod topology_counts;
 pub(crate) mod volumes;
 pub(crate) mod workloads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use crate::cache::devices::Devices;
@@ -21,13 +22,15 @@ use crate::cache::sparse_counts::SparseCounts;
 use crate::cache::topology_column::TopologyColumn;
 use crate::cache::volumes::Volumes;
 use crate::cache::workloads::Workloads;
-use crate::pod_info::{AffinityTerm, PodInfo, SpreadConstraint};
+use crate::pod_info::{AffinityTerm, DecodedPod, PodInfo, SpreadConstraint};
 
 #[derive(Debug)]
 struct PlacedPod {
     info: Arc<PodInfo>,
     node: Arc<str>,
     slot: usize,
+    /// The pod's index in the list of its node.
+    position: usize,
 }
 
 /// The cluster state that plugins read. It includes assumed pods, whose bindings are not stored yet.
@@ -38,8 +41,9 @@ pub struct Cache {
     pub devices: Devices,
     pub workloads: Workloads,
     pub counters: PodCounters,
-    placed: BTreeMap<Arc<str>, PlacedPod>,
-    on_node: Vec<BTreeMap<Arc<str>, Arc<PodInfo>>>,
+    placed: HashMap<Arc<str>, PlacedPod>,
+    /// Per slot: the placed pods, in no particular order.
+    on_node: Vec<Vec<Arc<PodInfo>>>,
     /// Number of placed pods that use each PersistentVolumeClaim, by namespace and name.
     claimed: BTreeMap<(String, String), u32>,
     /// Number of placed pods of each priority.
@@ -85,10 +89,7 @@ impl Cache {
     }
 
     pub fn pods_on(&self, slot: usize) -> impl Iterator<Item = &Arc<PodInfo>> {
-        self.on_node
-            .get(slot)
-            .into_iter()
-            .flat_map(BTreeMap::values)
+        self.on_node.get(slot).into_iter().flatten()
     }
 
     /// Whether a placed pod uses a claim.
@@ -111,7 +112,7 @@ impl Cache {
         {
             let slot = placed.slot;
             let old = std::mem::replace(&mut placed.info, info.clone());
-            self.on_node[slot].insert(info.uid.clone(), info.clone());
+            self.on_node[slot][placed.position] = info.clone();
             // Binding copies topology labels from the node to the pod, which changes its label group.
             if old.group != info.group {
                 let columns = &self.table.columns;
@@ -124,24 +125,35 @@ impl Cache {
         let slot = self.table.slot(node);
         self.account(&info, slot, 1);
         if self.on_node.len() <= slot {
-            self.on_node.resize_with(slot + 1, BTreeMap::new);
+            self.on_node.resize_with(slot + 1, Vec::new);
         }
-        self.on_node[slot].insert(info.uid.clone(), info.clone());
-        let uid = info.uid.clone();
-        let node = node.into();
-        self.placed.insert(uid, PlacedPod { info, node, slot });
+        let position = self.on_node[slot].len();
+        self.on_node[slot].push(info.clone());
+        let placed = PlacedPod {
+            info,
+            node: node.into(),
+            slot,
+            position,
+        };
+        self.placed.insert(placed.info.uid.clone(), placed);
     }
 
     /// Removes a placed pod, and returns it with its node's name.
     pub fn remove_pod(&mut self, uid: &str) -> Option<(Arc<PodInfo>, Arc<str>)> {
         let placed = self.placed.remove(uid)?;
-        self.on_node[placed.slot].remove(uid);
+        let on_node = &mut self.on_node[placed.slot];
+        on_node.swap_remove(placed.position);
+        if let Some(moved) = on_node.get(placed.position)
+            && let Some(moved) = self.placed.get_mut(&moved.uid)
+        {
+            moved.position = placed.position;
+        }
         self.account(&placed.info, placed.slot, -1);
         self.table.free_if_unused(&placed.node, placed.slot);
         Some((placed.info, placed.node))
     }
 
-    fn account(&mut self, info: &Arc<PodInfo>, slot: usize, sign: i64) {
+    fn account(&mut self, info: &PodInfo, slot: usize, sign: i64) {
         self.table.account(slot, info, sign);
         let columns = &self.table.columns;
         self.counters.account(info, slot, sign, columns);
@@ -153,8 +165,8 @@ impl Cache {
     }
 
     /// Creates the counters and columns that a pending pod's constraints read, and finds the existing terms that match it.
-    pub fn prepare(&mut self, pod: &Arc<PodInfo>) -> CounterLookups {
-        self.counters.collect_garbage(self.placed.len());
+    pub fn prepare(&mut self, pod: &DecodedPod) -> CounterLookups {
+        self.counters.collect_garbage();
         if self.table.collect_garbage() {
             self.counters.clear_domain_counts();
         }
@@ -220,7 +232,7 @@ impl Cache {
         (&self.table.columns[column], pods.per_domain(column))
     }
 
-    fn default_spread(&self, pod: &PodInfo) -> Vec<SpreadConstraint> {
+    fn default_spread(&self, pod: &DecodedPod) -> Vec<SpreadConstraint> {
         if !pod.hard_spread.is_empty() || !pod.soft_spread.is_empty() {
             return Vec::new();
         }

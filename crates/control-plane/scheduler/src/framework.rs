@@ -18,7 +18,7 @@ use crate::cache::{Cache, CounterLookups};
 use crate::framework::profile::Profile;
 use crate::framework::score_groups::ScoreGroups;
 use crate::plugins::{inter_pod_affinity, pod_topology_spread};
-use crate::pod_info::PodInfo;
+use crate::pod_info::DecodedPod;
 
 /// The highest normalized score that a plugin can give a node.
 pub const MAX_SCORE: i64 = 100;
@@ -92,7 +92,7 @@ pub enum ClusterEvent {
 pub struct CycleState<'a> {
     pub cache: &'a Cache,
     /// The pending pod.
-    pub pod: &'a PodInfo,
+    pub pod: &'a DecodedPod,
     pub lookups: &'a CounterLookups,
     pub profile: &'a Profile,
     /// Per slot: the bits `MATCHES_NODE_AFFINITY` and `TOLERATES_TAINTS`. Empty before PreFilter.
@@ -121,7 +121,7 @@ impl<'a> CycleState<'a> {
     /// Starts a cycle. `run_pre_filters` must be called before any `Scope::Cluster` plugin runs.
     pub fn new(
         cache: &'a Cache,
-        pod: &'a PodInfo,
+        pod: &'a DecodedPod,
         lookups: &'a CounterLookups,
         profile: &'a Profile,
     ) -> Self {

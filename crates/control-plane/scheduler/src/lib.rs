@@ -22,6 +22,7 @@ pub use cache::workloads::Owner;
 pub use framework::Plugin;
 pub use framework::profile::{Profile, ScoringStrategy};
 pub use plugins::registry::{PLUGINS, ProfileError};
+pub use pod_info::source::{PodHeader, PodSource};
 pub use scheduler::Scheduler;
 pub use scheduler::event_handlers::{Object, WATCHED_RESOURCES};
 pub use scheduler::report::{FilterFailure, NodeReport, Report};

@@ -8,11 +8,13 @@ pub(crate) mod budgets;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::Pod;
+
 use crate::cache::Cache;
 use crate::framework::fit_error::{FitError, message};
 use crate::framework::profile::Profile;
 use crate::framework::{CycleState, Rejection};
-use crate::pod_info::PodInfo;
+use crate::pod_info::{DecodedPod, PodInfo};
 use crate::preemption::budgets::Budgets;
 
 /// The search stops after finding candidates on a tenth of the nodes where preemption may help, but not before this many.
@@ -35,7 +37,7 @@ pub enum Preemption {
 
 /// A pending pod, with everything needed to run its filters on single nodes.
 pub struct Preemptor<'a> {
-    pub pod: &'a Arc<PodInfo>,
+    pub pod: &'a DecodedPod,
     pub profile: &'a Profile,
     /// Per slot: the bits `MATCHES_NODE_AFFINITY` and `TOLERATES_TAINTS`.
     pub eligible: &'a [u8],
@@ -150,13 +152,16 @@ impl Preemptor<'_> {
         if lower.is_empty() {
             return Err(Rejection::unresolvable(NO_VICTIMS));
         }
-        lower.sort_by_key(importance);
         for other in &lower {
             cache.remove_pod(&other.uid);
         }
         let possible = self.fits(cache, slot);
         let (protected, others) = match &possible {
-            Ok(()) => budgets.split_by_violation(&lower),
+            Ok(()) => {
+                // Only now, because the start times have to be read from the pods.
+                lower.sort_by_key(importance);
+                budgets.split_by_violation(&lower)
+            }
             Err(_) => (Vec::new(), lower.clone()),
         };
         let mut victims = Vec::new();
@@ -182,15 +187,9 @@ impl Preemptor<'_> {
     }
 }
 
-fn start_ms(pod: &PodInfo) -> i64 {
-    let status = pod.pod.status.as_ref();
-    let start = status.and_then(|status| status.start_time.as_ref());
-    start.map_or(i64::MAX, |start| start.0.as_millisecond())
-}
-
 /// A sort key that puts more important pods first.
 fn importance(pod: &Arc<PodInfo>) -> (Reverse<i32>, i64, Arc<str>) {
-    (Reverse(pod.priority), start_ms(pod), pod.uid.clone())
+    (Reverse(pod.priority), pod.start_ms(), pod.uid.clone())
 }
 
 /// A sort key that puts less harmful sets of victims first.
@@ -203,17 +202,18 @@ fn harm(victims: &[Arc<PodInfo>]) -> (i32, i64, usize, Reverse<i64>) {
         .map(|it| i64::from(it.priority) + (1 << 31))
         .sum();
     let important = victims.iter().filter(|victim| victim.priority == highest);
-    let earliest = important.map(|it| start_ms(it)).min().unwrap_or(i64::MAX);
+    let earliest = important.map(|it| it.start_ms()).min().unwrap_or(i64::MAX);
     (highest, sum, victims.len(), Reverse(earliest))
 }
 
 /// Whether a pod is terminating because the scheduler preempted it.
 pub fn is_preempted(pod: &PodInfo) -> bool {
-    let status = pod.pod.status.as_ref();
-    let mut conditions = status.iter().flat_map(|it| &it.conditions).flatten();
-    pod.is_terminating()
-        && conditions.any(|it| {
+    let has_condition = |pod: Arc<Pod>| {
+        let mut conditions = pod.status.iter().flat_map(|it| &it.conditions).flatten();
+        conditions.any(|it| {
             (&*it.type_, &*it.status) == ("DisruptionTarget", "True")
                 && it.reason.as_deref() == Some("PreemptionByScheduler")
         })
+    };
+    pod.is_terminating() && pod.read().is_some_and(has_condition)
 }

@@ -216,6 +216,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::pod_info::interner::PodInterner;
 
     fn info(name: &str, priority: i32) -> Arc<PodInfo> {
         let pod: Pod = serde_json::from_value(json!({
@@ -223,7 +224,7 @@ mod tests {
             "spec": {"containers": [], "priority": priority},
         }))
         .unwrap();
-        Arc::new(PodInfo::new(Arc::new(pod)))
+        PodInterner::default().intern_decoded(&Arc::new(pod))
     }
 
     #[test]

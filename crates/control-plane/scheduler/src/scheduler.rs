@@ -21,7 +21,9 @@ use crate::framework::ClusterEvent;
 use crate::framework::equivalence::EquivalenceCache;
 use crate::framework::profile::{DEFAULT_SCHEDULER_NAME, Profile};
 use crate::pod_info::PodInfo;
+use crate::pod_info::interner::PodInterner;
 use crate::pod_info::selector::{Labels, Selector};
+use crate::pod_info::source::{PodHeader, PodSource};
 use crate::preemption::budgets::Budgets;
 use crate::queue::SchedulingQueue;
 
@@ -41,8 +43,7 @@ pub struct Scheduler {
     pub(crate) waiting: BTreeSet<Arc<str>>,
     /// Whether the pods in `waiting` must be checked again.
     pub(crate) volumes_changed: bool,
-    /// The previous pod. Pods with the same template often arrive one after another, and can share data.
-    last: Option<Arc<PodInfo>>,
+    pub(crate) interner: PodInterner,
     profiles: BTreeMap<String, Arc<Profile>>,
 }
 
@@ -66,14 +67,14 @@ impl Scheduler {
             claim_updates: BTreeMap::new(),
             waiting: BTreeSet::new(),
             volumes_changed: false,
-            last: None,
+            interner: PodInterner::default(),
             profiles: all.map(|it| (it.name.clone(), Arc::new(it))).collect(),
         }
     }
 
     /// The profile that the pod's `schedulerName` selects, if it exists.
     pub(crate) fn profile(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
-        let name = pod.spec().and_then(|spec| spec.scheduler_name.as_deref());
+        let name = pod.scheduler_name.as_deref();
         self.profiles.get(name.unwrap_or(DEFAULT_SCHEDULER_NAME))
     }
 
@@ -191,28 +192,50 @@ impl Scheduler {
 
     /// A pod was created or changed. A pod whose `schedulerName` has no profile is ignored until it is bound.
     pub fn pod_upserted(&mut self, pod: Arc<Pod>, now_ms: u64) {
-        let status = pod.status.as_ref();
-        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         if pod.phase().is_terminal() {
-            self.pod_removed(uid, now_ms);
+            self.pod_removed(pod.metadata.uid.as_deref().unwrap_or_default(), now_ms);
             return;
         }
-        let previous = self.cache.pod(uid).or_else(|| self.queue.get(uid));
-        let similar = previous.into_iter().chain(&self.last);
-        let info = Arc::new(PodInfo::new_sharing(pod.clone(), similar));
-        self.last = Some(info.clone());
+        let info = self.interner.intern_decoded(&pod);
+        let node = pod.spec.as_ref().and_then(|it| it.node_name.as_deref());
+        let status = pod.status.as_ref();
+        let nominated = status.and_then(|it| it.nominated_node_name.as_deref());
+        self.upsert(
+            info,
+            node.unwrap_or_default(),
+            nominated.unwrap_or_default(),
+            now_ms,
+        );
+    }
+
+    /// Like `pod_upserted`, but the pod is not kept in decoded form, and not decoded at all if its digest is known. If decoding
+    /// fails, the pod keeps its last known state.
+    pub fn stored_pod_upserted(
+        &mut self,
+        header: &PodHeader<'_>,
+        source: Box<dyn PodSource>,
+        now_ms: u64,
+    ) {
+        if header.phase.is_terminal() {
+            self.pod_removed(header.uid, now_ms);
+        } else if let Some(info) = self.interner.intern(header, source) {
+            self.upsert(info, header.node, header.nominated_node, now_ms);
+        }
+    }
+
+    fn upsert(&mut self, info: Arc<PodInfo>, node: &str, nominated: &str, now_ms: u64) {
         let uid = info.uid.clone();
-        if let Some(node) = info.bound_node().map(str::to_owned) {
+        if info.is_bound {
             self.queue.forget(&uid);
             self.nominated.remove(&uid);
-            let on_same_node = self.cache.node_of(&uid) == Some(node.as_str());
+            let on_same_node = self.cache.node_of(&uid) == Some(node);
             let old = self.cache.pod(&uid).filter(|_| on_same_node).cloned();
             // A pod that was only assumed so far counts as new for pods with affinity to it.
-            let is_new = old.as_ref().is_none_or(|old| old.bound_node().is_none());
+            let is_new = old.as_ref().is_none_or(|old| !old.is_bound);
             // The labels that binding adds do not count as a change.
             let relabeled = !is_new && old.as_ref().is_some_and(|old| old.group != info.group);
             let resized = old.is_some_and(|old| old.requests != info.requests);
-            self.cache.add_pod(info, &node);
+            self.cache.add_pod(info, node);
             if is_new || relabeled {
                 self.requeue(ClusterEvent::PodAssigned, now_ms);
             }
@@ -226,19 +249,18 @@ impl Scheduler {
             self.cache.add_pod(info, &node);
             return;
         }
-        let gates = info.spec().and_then(|spec| spec.scheduling_gates.as_ref());
-        let gated = gates.is_some_and(|gates| !gates.is_empty());
-        if info.is_terminating() || gated || self.profile(&info).is_none() {
+        if info.is_terminating() || info.is_gated || self.profile(&info).is_none() {
             self.queue.forget(&uid);
             self.drop_nomination(&uid, now_ms);
             return;
         }
         // A new leader restores the previous leader's nominations from the pods' statuses.
-        let nominated = status.and_then(|status| status.nominated_node_name.clone());
-        if self.queue.get(&uid).is_none()
-            && let Some(node) = nominated.filter(|node| self.cache.table.find(node).is_some())
+        if !nominated.is_empty()
+            && self.queue.get(&uid).is_none()
+            && self.cache.table.find(nominated).is_some()
         {
-            self.nominated.insert(uid, (node, info.clone()));
+            self.nominated
+                .insert(uid, (nominated.to_owned(), info.clone()));
         }
         self.queue.upsert(info);
     }
@@ -249,6 +271,7 @@ impl Scheduler {
         self.drop_nomination(uid, now_ms);
         self.forget_devices(uid, now_ms);
         if self.cache.remove_pod(uid).is_some() {
+            self.cache.counters.collect_garbage();
             self.requeue(ClusterEvent::PodReleased, now_ms);
         }
     }
@@ -271,7 +294,7 @@ impl Scheduler {
         self.claim_updates.remove(uid);
         self.forget_devices(uid, now_ms);
         let placed = self.cache.pod(uid);
-        let still_pending = placed.is_some_and(|info| info.bound_node().is_none());
+        let still_pending = placed.is_some_and(|info| !info.is_bound);
         if still_pending && let Some((info, _)) = self.cache.remove_pod(uid) {
             if !info.is_terminating() {
                 self.queue.add_unschedulable(info, 0, u32::MAX, now_ms);

@@ -147,7 +147,8 @@ impl LocalStore {
 async fn deployment_results_in_bound_pods_with_few_proposals() {
     let backend = LocalStore::default();
     let controllers = Box::pin(run(backend.clone(), options(), LEADER_TERM));
-    let scheduler = crate::scheduler_loop::run(backend.clone(), options(), LEADER_TERM);
+    let (loaded, _) = tokio::sync::oneshot::channel();
+    let scheduler = crate::scheduler_loop::run(backend.clone(), options(), LEADER_TERM, loaded);
     let scheduler = Box::pin(scheduler);
     let scenario = async {
         backend.settle().await;

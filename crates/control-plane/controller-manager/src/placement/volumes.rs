@@ -7,6 +7,7 @@ use kontiki_base::status::Status;
 use kontiki_controllers::PartialPod;
 use kontiki_kinds::core::persistent_volume_claim;
 use kontiki_registry::Component;
+use kontiki_registry::pod_header::constraints_digest;
 use kontiki_state::{Object, Op};
 use serde_json::json;
 
@@ -19,6 +20,9 @@ pub(super) async fn select_node(
     pod: &Object,
     node: &str,
 ) -> Result<Option<Vec<Op>>, Status> {
+    if constraints_digest(&pod.header).is_some() {
+        return Ok(None); // such a pod has no claims
+    }
     let Ok(typed) = pod.typed::<PartialPod>() else {
         return Ok(None);
     };

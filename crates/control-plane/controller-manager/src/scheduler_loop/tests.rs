@@ -219,7 +219,7 @@ async fn run_scheduler<B: ReplicatedStore + Clone>(backend: B) {
         clock: Arc::new(PausedClock(Instant::now())),
         ..options()
     };
-    let scheduling = run(backend, options, LEADER_TERM);
+    let scheduling = run(backend, options, LEADER_TERM, oneshot::channel().0);
     let ended = tokio::time::timeout(Duration::from_secs(120), scheduling).await;
     assert!(ended.is_err(), "{ended:?}");
 }

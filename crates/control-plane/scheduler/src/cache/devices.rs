@@ -26,7 +26,7 @@ use kontiki_kinds::resource::taints::{NO_EXECUTE, selects, tolerated_seconds};
 use selector::Selector;
 
 use crate::cache::set_or_remove;
-use crate::pod_info::PodInfo;
+use crate::pod_info::DecodedPod;
 
 /// Driver, pool and name of a device.
 pub type DeviceId = (String, String, String);
@@ -273,7 +273,7 @@ impl Devices {
     }
 
     /// Looks up a pod's claims. The error is the reason why the pod cannot run on any node.
-    pub fn pod_claims(&self, pod: &PodInfo) -> Result<PodResourceClaims, String> {
+    pub fn pod_claims(&self, pod: &DecodedPod) -> Result<PodResourceClaims, String> {
         let mut pod_claims = PodResourceClaims::default();
         let namespace = pod.namespace();
         for entry in kontiki_kinds::resource::devices::pod_claims(&pod.pod) {
@@ -336,7 +336,7 @@ impl Devices {
     /// Computes the claim updates for binding a pod to a node that has passed the filters.
     pub fn claim_updates(
         &self,
-        pod: &PodInfo,
+        pod: &DecodedPod,
         node: NodeRef<'_>,
         extended: Option<ExtendedClaim>,
     ) -> Vec<ClaimUpdate> {
@@ -372,7 +372,7 @@ impl Devices {
     }
 
     /// Marks these devices as allocated to a pod.
-    pub fn assume(&mut self, pod: &PodInfo, claim_updates: &[ClaimUpdate]) {
+    pub fn assume(&mut self, pod: &DecodedPod, claim_updates: &[ClaimUpdate]) {
         for update in claim_updates {
             let Some(allocation) = &update.allocation else {
                 continue;

@@ -3,7 +3,7 @@
 //! A node's index in the arrays is its slot. It keeps the slot until it is removed, after which the slot is reused. Caches of
 //! per-slot results read the two change logs to find out what to recompute.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerImage, Node, NodeSpec, Taint};
@@ -52,7 +52,7 @@ impl ChangeLog {
 
 #[derive(Debug, Default)]
 pub struct NodeTable {
-    slots: BTreeMap<Arc<str>, u32>,
+    slots: HashMap<Arc<str>, u32>,
     free: Vec<u32>,
     /// `None` for a free slot, or for a node that pods refer to but that does not exist.
     pub nodes: Vec<Option<Arc<Node>>>,

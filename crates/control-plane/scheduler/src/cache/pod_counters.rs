@@ -3,19 +3,22 @@
 //! Pods with the same namespace and labels form a group, so a selector matches either all pods of a group or none. A counter
 //! is created when a pending pod first needs it, and is then updated as pods are added and removed. Reading it takes time
 //! proportional to the nodes that have matching pods, not to the number of pods. The terms of placed pods are counted likewise.
+//! Groups, counters and terms find each other through a `selector_index`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use crate::cache::selector_index::{Anchor, AnchorIndex};
 use crate::cache::sparse_counts::SparseCounts;
 use crate::cache::topology_column::TopologyColumn;
 use crate::cache::topology_counts::TopologyCounts;
+use crate::pod_info::label_group::LabelGroup;
 use crate::pod_info::selector::{Labels, Selector};
 use crate::pod_info::{AffinityTerm, PodInfo, PodSet};
 
 /// Maximum number of counters. At this limit all are dropped, and rebuilt on demand.
 const MAX_COUNTERS: usize = 4096;
-/// Unused terms and empty groups are only collected once there are more entries than this.
+/// Unused terms and empty groups are collected once there are twice as many as after the last collection, plus this many.
 const GC_THRESHOLD: usize = 1024;
 
 /// Selects the pods that are in all of `sets`.
@@ -45,7 +48,7 @@ impl CounterKey {
 }
 
 /// The kind of a placed pod's term, which decides how it affects pending pods.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TermKind {
     RequiredAntiAffinity,
     RequiredAffinity,
@@ -62,58 +65,45 @@ pub struct ExistingTerm {
     pub pods: TopologyCounts,
 }
 
-/// The ids in an append-only list that match a group. Only the first `seen` entries have been checked.
-#[derive(Debug, Default)]
-struct MatchCache {
-    seen: usize,
-    ids: Vec<u32>,
-}
-
-impl MatchCache {
-    fn update(&mut self, n: usize, matches: impl Fn(usize) -> bool) -> &[u32] {
-        let new = (self.seen..n).filter(|id| matches(*id));
-        self.ids.extend(new.map(|id| id as u32));
-        self.seen = n;
-        &self.ids
-    }
-}
-
+/// The placed pods of a label group, per node.
 #[derive(Debug)]
-struct LabelGroup {
-    /// Any pod of the group, to match selectors against.
-    sample: Arc<PodInfo>,
+struct GroupCounts {
+    group: Arc<LabelGroup>,
     all: SparseCounts,
     non_terminating: SparseCounts,
-    matching_counters: MatchCache,
-    matching_terms: MatchCache,
 }
 
 /// All pod counters, and the affinity terms of placed pods.
 #[derive(Debug, Default)]
 pub struct PodCounters {
-    groups: BTreeMap<Arc<str>, LabelGroup>,
-    keys: BTreeMap<CounterKey, u32>,
+    groups: Vec<GroupCounts>,
+    group_ids: HashMap<Arc<LabelGroup>, u32>,
+    group_index: AnchorIndex,
     counters: Vec<(CounterKey, TopologyCounts)>,
+    keys: BTreeMap<CounterKey, u32>,
+    counter_index: AnchorIndex,
     terms: Vec<ExistingTerm>,
-    term_ids: BTreeMap<(TermKind, AffinityTerm), u32>,
+    term_ids: HashMap<(TermKind, AffinityTerm), u32>,
+    term_index: AnchorIndex,
+    /// The number of groups and terms after the last collection.
+    n_used: usize,
     namespaces: BTreeMap<String, Labels>,
 }
 
-fn is_in(namespaces: &BTreeMap<String, Labels>, set: &PodSet, pod: &PodInfo) -> bool {
-    let empty = Labels::new();
-    let namespace = pod.namespace();
-    let selects = |it: &Selector| it.matches(namespaces.get(namespace).unwrap_or(&empty));
+fn is_in(namespaces: &BTreeMap<String, Labels>, set: &PodSet, group: &LabelGroup) -> bool {
+    let namespace = &*group.namespace;
+    let selects = |it: &Selector| it.matches(&namespaces.get(namespace));
     let in_namespace =
         set.namespaces.contains(namespace) || set.namespace_selector.as_ref().is_some_and(selects);
-    in_namespace && set.selector.matches(pod.labels().unwrap_or(&empty))
+    in_namespace && set.selector.matches(group)
 }
 
-fn is_in_all(namespaces: &BTreeMap<String, Labels>, key: &CounterKey, pod: &PodInfo) -> bool {
-    key.sets.iter().all(|set| is_in(namespaces, set, pod))
+fn is_in_all(namespaces: &BTreeMap<String, Labels>, key: &CounterKey, group: &LabelGroup) -> bool {
+    key.sets.iter().all(|set| is_in(namespaces, set, group))
 }
 
 impl PodCounters {
-    /// Sets a namespace's labels, and drops cached matches that may depend on them.
+    /// Sets a namespace's labels, and drops the counters if any may depend on them.
     pub fn set_namespace(&mut self, name: &str, labels: Labels) {
         if self.namespaces.get(name) == Some(&labels) {
             return;
@@ -123,103 +113,111 @@ impl PodCounters {
         if self.counters.iter().flat_map(|it| &it.0.sets).any(depends) {
             self.clear_counters();
         }
-        if self.terms.iter().any(|it| depends(&it.term.pods)) {
-            self.clear_term_matches();
-        }
-    }
-
-    fn clear_term_matches(&mut self) {
-        for group in self.groups.values_mut() {
-            group.matching_terms = MatchCache::default();
-        }
     }
 
     fn clear_counters(&mut self) {
         self.keys.clear();
         self.counters.clear();
-        for group in self.groups.values_mut() {
-            group.matching_counters = MatchCache::default();
-        }
+        self.counter_index = AnchorIndex::default();
     }
 
     pub fn is_in(&self, set: &PodSet, pod: &PodInfo) -> bool {
-        is_in(&self.namespaces, set, pod)
-    }
-
-    fn group(&mut self, pod: &Arc<PodInfo>) -> &mut LabelGroup {
-        self.groups
-            .entry(pod.group.clone())
-            .or_insert_with(|| LabelGroup {
-                sample: pod.clone(),
-                all: SparseCounts::default(),
-                non_terminating: SparseCounts::default(),
-                matching_counters: MatchCache::default(),
-                matching_terms: MatchCache::default(),
-            })
+        is_in(&self.namespaces, set, &pod.group)
     }
 
     /// Adds (`sign` 1) or subtracts (`sign` -1) a placed pod.
-    pub fn account(
-        &mut self,
-        pod: &Arc<PodInfo>,
-        slot: usize,
-        sign: i64,
-        columns: &[TopologyColumn],
-    ) {
+    pub fn account(&mut self, pod: &PodInfo, slot: usize, sign: i64, columns: &[TopologyColumn]) {
         let non_terminating = !pod.is_terminating();
-        let group = self.group(pod);
+        let group = self.group(&pod.group);
         group.all.add(slot, sign);
         if non_terminating {
             group.non_terminating.add(slot, sign);
         }
-        let mut matching = std::mem::take(&mut group.matching_counters);
-        let (counters, namespaces) = (&mut self.counters, &self.namespaces);
-        matching.update(counters.len(), |id| {
-            is_in_all(namespaces, &counters[id].0, pod)
-        });
-        for id in &matching.ids {
-            let (key, pods) = &mut counters[*id as usize];
-            if non_terminating || !key.skip_terminating {
+        for id in self.counter_index.find(Anchor::of_group(&pod.group)) {
+            let (key, pods) = &mut self.counters[id as usize];
+            if (non_terminating || !key.skip_terminating)
+                && is_in_all(&self.namespaces, key, &pod.group)
+            {
                 pods.add(columns, slot, sign);
             }
         }
-        self.group(pod).matching_counters = matching;
         for (kind, term) in pod.affinity_terms() {
             self.term(kind, term).add(columns, slot, sign);
         }
     }
 
+    fn group(&mut self, group: &Arc<LabelGroup>) -> &mut GroupCounts {
+        let id = self.group_ids.get(group).copied().unwrap_or_else(|| {
+            self.push_group(GroupCounts {
+                group: Arc::clone(group),
+                all: SparseCounts::default(),
+                non_terminating: SparseCounts::default(),
+            })
+        });
+        &mut self.groups[id as usize]
+    }
+
+    fn push_group(&mut self, counts: GroupCounts) -> u32 {
+        let id = self.groups.len() as u32;
+        self.group_ids.insert(Arc::clone(&counts.group), id);
+        self.group_index.insert(id, Anchor::of_group(&counts.group));
+        self.groups.push(counts);
+        id
+    }
+
     fn term(&mut self, kind: TermKind, term: &AffinityTerm) -> &mut TopologyCounts {
-        let id = *self
-            .term_ids
-            .entry((kind, term.clone()))
-            .or_insert_with(|| {
-                let (term, pods) = (term.clone(), TopologyCounts::default());
-                self.terms.push(ExistingTerm { kind, term, pods });
-                self.terms.len() as u32 - 1
-            });
+        let known = self.term_ids.get(&(kind, term.clone())).copied();
+        let id = known.unwrap_or_else(|| {
+            let (term, pods) = (term.clone(), TopologyCounts::default());
+            self.push_term(ExistingTerm { kind, term, pods })
+        });
         &mut self.terms[id as usize].pods
     }
 
-    /// Drops unused terms and empty groups once there are many, and all counters once there are too many. This invalidates
+    fn push_term(&mut self, existing: ExistingTerm) -> u32 {
+        let id = self.terms.len() as u32;
+        let anchors = self.anchors(std::slice::from_ref(&existing.term.pods), &self.term_index);
+        self.term_index.insert(id, anchors);
+        self.term_ids
+            .insert((existing.kind, existing.term.clone()), id);
+        self.terms.push(existing);
+        id
+    }
+
+    /// The anchors under which `sets` meet the fewest groups, and the fewest other selectors of `index`.
+    fn anchors(&self, sets: &[Arc<PodSet>], index: &AnchorIndex) -> Vec<Anchor> {
+        Anchor::of_sets(sets, |it| self.group_index.count(it) + index.count(it))
+    }
+
+    /// Drops unused terms and empty groups once there may be many, and all counters once there are too many. This invalidates
     /// ids, so it must only be called between scheduling cycles.
-    pub fn collect_garbage(&mut self, n_pods: usize) {
+    pub fn collect_garbage(&mut self) {
         if self.counters.len() >= MAX_COUNTERS {
             self.clear_counters();
         }
-        let used = |term: &ExistingTerm| !term.pods.per_node.is_empty();
-        if self.terms.len() > GC_THRESHOLD
-            && self.terms.len() > 2 * self.terms.iter().filter(|term| used(term)).count()
-        {
-            self.terms.retain(used);
-            let ids = self.terms.iter().zip(0..);
-            self.term_ids = ids
-                .map(|(term, id)| ((term.kind, term.term.clone()), id))
-                .collect();
-            self.clear_term_matches();
+        if self.groups.len() + self.terms.len() < 2 * self.n_used + GC_THRESHOLD {
+            return;
         }
-        if self.groups.len() > GC_THRESHOLD + 2 * n_pods {
-            self.groups.retain(|_, group| !group.all.is_empty());
+        // Rebuilding the indexes is only worth it if there is much to drop, which is not so after the initial load.
+        let has_pods = |counts: &GroupCounts| !counts.all.is_empty();
+        let is_used = |term: &ExistingTerm| !term.pods.per_node.is_empty();
+        self.n_used = self.groups.iter().filter(|it| has_pods(it)).count()
+            + self.terms.iter().filter(|it| is_used(it)).count();
+        if self.groups.len() + self.terms.len() < self.n_used + self.n_used / 2 {
+            return;
+        }
+        self.group_ids.clear();
+        self.group_index = AnchorIndex::default();
+        for counts in std::mem::take(&mut self.groups)
+            .into_iter()
+            .filter(has_pods)
+        {
+            self.push_group(counts);
+        }
+        self.term_ids.clear();
+        self.term_index = AnchorIndex::default();
+        for term in std::mem::take(&mut self.terms).into_iter().filter(is_used) {
+            self.push_term(term);
         }
     }
 
@@ -238,8 +236,10 @@ impl PodCounters {
             return *id as usize;
         }
         let mut counts = TopologyCounts::default();
-        for group in self.groups.values() {
-            if is_in_all(&self.namespaces, &key, &group.sample) {
+        let anchors = self.anchors(&key.sets, &self.counter_index);
+        for id in self.group_index.find(anchors.iter().copied()) {
+            let group = &self.groups[id as usize];
+            if is_in_all(&self.namespaces, &key, &group.group) {
                 let pods = if key.skip_terminating {
                     &group.non_terminating
                 } else {
@@ -249,6 +249,8 @@ impl PodCounters {
                     .for_each(|(slot, count)| counts.per_node.add(slot, i64::from(count)));
             }
         }
+        self.counter_index
+            .insert(self.counters.len() as u32, anchors);
         self.keys.insert(key.clone(), self.counters.len() as u32);
         self.counters.push((key, counts));
         self.counters.len() - 1
@@ -263,19 +265,13 @@ impl PodCounters {
     }
 
     /// The ids of placed pods' terms that match `pod`.
-    pub fn matching_terms(&mut self, pod: &Arc<PodInfo>) -> Vec<u32> {
-        if self.terms.is_empty() {
-            return Vec::new();
-        }
-        let mut matching = std::mem::take(&mut self.group(pod).matching_terms);
-        let (terms, namespaces) = (&self.terms, &self.namespaces);
-        let found = matching.update(terms.len(), |id| {
-            is_in(namespaces, &terms[id].term.pods, pod)
+    pub fn matching_terms(&self, pod: &PodInfo) -> Vec<u32> {
+        let mut ids = self.term_index.find(Anchor::of_group(&pod.group));
+        ids.retain(|id| {
+            let existing = self.existing_term(*id);
+            !existing.pods.per_node.is_empty() && self.is_in(&existing.term.pods, pod)
         });
-        let is_used = |id: &&u32| !terms[**id as usize].pods.per_node.is_empty();
-        let found = found.iter().filter(is_used).copied().collect();
-        self.group(pod).matching_terms = matching;
-        found
+        ids
     }
 
     pub fn existing_term(&self, id: u32) -> &ExistingTerm {
@@ -284,5 +280,38 @@ impl PodCounters {
 
     pub fn existing_term_mut(&mut self, id: u32) -> &mut ExistingTerm {
         &mut self.terms[id as usize]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::pod_info::interner::PodInterner;
+
+    #[test]
+    fn rollouts_leave_no_groups_or_terms_behind() {
+        let (mut interner, mut counters) = (PodInterner::default(), PodCounters::default());
+        let mut pod = |version: usize| {
+            let labels = json!({"version": version.to_string()});
+            let term = json!({"topologyKey": "zone", "labelSelector": {"matchLabels": labels}});
+            let pod = json!({"metadata": {"namespace": "default", "labels": labels}, "spec": {"containers": [],
+                "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}}});
+            interner.intern_decoded(&Arc::new(serde_json::from_value(pod).unwrap()))
+        };
+        let kept = pod(0);
+        counters.account(&kept, 3, 1, &[]);
+        for version in 1..2 * GC_THRESHOLD {
+            let replaced = pod(version);
+            counters.account(&replaced, 0, 1, &[]);
+            counters.account(&replaced, 0, -1, &[]);
+            counters.collect_garbage();
+        }
+        assert!(counters.groups.len() + counters.terms.len() < GC_THRESHOLD + 4);
+        assert_eq!(counters.matching_terms(&kept), [0]);
+        let counter = counters.counter(CounterKey::for_terms(&kept.anti_affinity));
+        let pods = &counters.pod_counts(counter).per_node;
+        assert_eq!(Vec::from_iter(pods.iter()), [(3, 1)]);
     }
 }

@@ -17,7 +17,7 @@ use kontiki_apimachinery::volumes::{
 
 use crate::cache::label_index::{Label, LabelIndex};
 use crate::cache::set_or_remove;
-use crate::pod_info::PodInfo;
+use crate::pod_info::DecodedPod;
 use crate::pod_info::selector::{Labels, Selector};
 
 /// The provisioner of StorageClasses whose volumes are created manually.
@@ -183,7 +183,7 @@ impl Volumes {
     }
 
     /// Looks up a pod's claims, ordered by ascending size. The error is the reason why the pod cannot run on any node.
-    pub fn pod_claims(&self, pod: &PodInfo) -> Result<Vec<VolumeClaim>, String> {
+    pub fn pod_claims(&self, pod: &DecodedPod) -> Result<Vec<VolumeClaim>, String> {
         let mut claims = Vec::new();
         for name in &pod.claims {
             let Some(claim) = self.claim(pod.namespace(), name) else {
@@ -249,7 +249,7 @@ fn index_label(volume: &PersistentVolume) -> Label {
     requirements.find_map(label).unwrap_or_default()
 }
 
-fn missing_claim_message(pod: &PodInfo, name: &str) -> String {
+fn missing_claim_message(pod: &DecodedPod, name: &str) -> String {
     let mut sources = pod
         .volumes()
         .iter()

@@ -3,9 +3,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kontiki_apimachinery::selector::Lookup as _;
+
 use crate::cache::set_or_remove;
 use crate::pod_info::selector::{Labels, Selector};
-use crate::pod_info::{PodInfo, PodSet};
+use crate::pod_info::{DecodedPod, PodSet};
 
 /// A controller that selects pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,14 +34,13 @@ type NamespacedLabel = (String, String, String);
 #[derive(Debug, Default)]
 pub struct Workloads {
     services: BTreeMap<(String, String), Labels>,
-    /// Service names, indexed by the first label of their selector.
+    /// Service names, each under the label of its selector that had the fewest Services when it was added.
     services_by_label: BTreeMap<NamespacedLabel, BTreeSet<String>>,
     owners: BTreeMap<(Owner, String, String), Selector>,
 }
 
-fn first_label(namespace: &str, selector: &Labels) -> Option<NamespacedLabel> {
-    let (key, value) = selector.first_key_value()?;
-    Some((namespace.to_owned(), key.clone(), value.clone()))
+fn namespaced(namespace: &str, key: &str, value: &str) -> NamespacedLabel {
+    (namespace.to_owned(), key.to_owned(), value.to_owned())
 }
 
 impl Workloads {
@@ -49,18 +50,21 @@ impl Workloads {
         if self.services.get(&key) == selector.as_ref() {
             return;
         }
-        let old = self.services.remove(&key);
-        if let Some(label) = old.and_then(|old| first_label(namespace, &old))
-            && let Some(names) = self.services_by_label.get_mut(&label)
-        {
-            names.remove(name);
-            if names.is_empty() {
-                self.services_by_label.remove(&label);
+        for (key, value) in self.services.remove(&key).into_iter().flatten() {
+            let label = namespaced(namespace, &key, &value);
+            if let Some(names) = self.services_by_label.get_mut(&label) {
+                names.remove(name);
+                if names.is_empty() {
+                    self.services_by_label.remove(&label);
+                }
             }
         }
-        if let Some(selector) = selector
-            && let Some(label) = first_label(namespace, &selector)
-        {
+        let Some(selector) = selector else { return };
+        let rarest = selector
+            .iter()
+            .map(|(key, value)| namespaced(namespace, key, value))
+            .min_by_key(|label| self.services_by_label.get(label).map_or(0, BTreeSet::len));
+        if let Some(label) = rarest {
             let names = self.services_by_label.entry(label).or_default();
             names.insert(name.to_owned());
             self.services.insert(key, selector);
@@ -80,18 +84,17 @@ impl Workloads {
     }
 
     /// The pods that the default spread constraints count for `pod`. `None` if no Service or controller selects it.
-    pub fn peers(&self, pod: &PodInfo) -> Option<PodSet> {
+    pub fn peers(&self, pod: &DecodedPod) -> Option<PodSet> {
         let namespace = pod.namespace();
         let mut service_labels = Labels::new();
-        let labels = pod.labels();
-        for (key, value) in labels.into_iter().flatten() {
-            let label = (namespace.to_owned(), key.clone(), value.clone());
+        for (key, value) in &pod.group.labels {
+            let label = namespaced(namespace, key, value);
             for name in self.services_by_label.get(&label).into_iter().flatten() {
                 let service = self.services.get(&(namespace.to_owned(), name.clone()));
                 let selects = |selector: &&Labels| {
                     selector
                         .iter()
-                        .all(|(key, value)| labels.is_some_and(|it| it.get(key) == Some(value)))
+                        .all(|(key, value)| pod.group.lookup(key) == Some(value.as_str()))
                 };
                 for (key, value) in service.filter(selects).into_iter().flatten() {
                     service_labels.insert(key.clone(), value.clone());

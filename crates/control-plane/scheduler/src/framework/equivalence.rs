@@ -14,7 +14,7 @@ use crate::plugins::registry::{PLUGINS, plugin_index};
 use crate::plugins::{node_affinity, taint_toleration};
 
 /// Maximum number of cached results (classes times nodes). The cache is cleared when it is exceeded.
-const MAX_CACHED_RESULTS: usize = 16 << 20;
+const MAX_CACHED_RESULTS: usize = 4 << 20;
 
 /// Filter code of a slot without a node.
 pub const ABSENT: u16 = 0;

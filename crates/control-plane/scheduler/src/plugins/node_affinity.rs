@@ -5,7 +5,7 @@ use kontiki_apimachinery::scheduling::{matches_node_affinity, node_term_matches}
 
 use crate::cache::node_table::NodeTable;
 use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
-use crate::pod_info::PodInfo;
+use crate::pod_info::DecodedPod;
 
 const MISMATCH: &str = "node(s) didn't match Pod's node affinity/selector";
 pub const NOT_NAMED: &str = "node(s) didn't satisfy plugin(s) [NodeAffinity]";
@@ -16,7 +16,7 @@ impl NodeAffinity {
     pub const NAME: &str = "NodeAffinity";
 }
 
-fn preferred(pod: &PodInfo) -> Option<&[PreferredSchedulingTerm]> {
+fn preferred(pod: &DecodedPod) -> Option<&[PreferredSchedulingTerm]> {
     let affinity = pod.spec()?.affinity.as_ref()?.node_affinity.as_ref()?;
     affinity
         .preferred_during_scheduling_ignored_during_execution
@@ -24,14 +24,14 @@ fn preferred(pod: &PodInfo) -> Option<&[PreferredSchedulingTerm]> {
 }
 
 /// Whether a node matches the pod's node selector and required node affinity.
-pub fn admits(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
+pub fn admits(table: &NodeTable, pod: &DecodedPod, slot: usize) -> bool {
     let labels = table.node_ref(slot).labels;
     matches_node_affinity(&pod.pod, labels, table.name(slot))
 }
 
 /// False if the pod names specific nodes and this is not one of them. Such nodes skip the filters, and are all rejected with
 /// `NOT_NAMED` (upstream's `PreFilterResult`).
-pub fn is_named(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
+pub fn is_named(table: &NodeTable, pod: &DecodedPod, slot: usize) -> bool {
     let name = table.name(slot);
     let is_listed = |names: &Vec<String>| names.binary_search_by_key(&name, |it| it).is_ok();
     pod.node_names.as_ref().is_none_or(is_listed)

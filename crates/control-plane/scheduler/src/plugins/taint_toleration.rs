@@ -5,13 +5,13 @@ use kontiki_apimachinery::scheduling::any_tolerates;
 
 use crate::cache::node_table::NodeTable;
 use crate::framework::{CycleState, Plugin, Rejection, Scope, default_normalize};
-use crate::pod_info::PodInfo;
+use crate::pod_info::DecodedPod;
 
 const TAINTED: &str = "node(s) had untolerated taint(s)";
 
 pub struct TaintToleration;
 
-pub fn tolerations(pod: &PodInfo) -> &[Toleration] {
+pub fn tolerations(pod: &DecodedPod) -> &[Toleration] {
     let spec = pod.spec();
     spec.and_then(|spec| spec.tolerations.as_deref())
         .unwrap_or_default()
@@ -19,7 +19,7 @@ pub fn tolerations(pod: &PodInfo) -> &[Toleration] {
 
 fn untolerated<'a>(
     table: &'a NodeTable,
-    pod: &'a PodInfo,
+    pod: &'a DecodedPod,
     slot: usize,
 ) -> impl Iterator<Item = &'a Taint> {
     let is_hard = |effect: &str| effect == "NoSchedule" || effect == "NoExecute";
@@ -30,7 +30,7 @@ fn untolerated<'a>(
 }
 
 /// Whether the pod tolerates all `NoSchedule` and `NoExecute` taints of a node.
-pub fn tolerates(table: &NodeTable, pod: &PodInfo, slot: usize) -> bool {
+pub fn tolerates(table: &NodeTable, pod: &DecodedPod, slot: usize) -> bool {
     untolerated(table, pod, slot).next().is_none()
 }
 

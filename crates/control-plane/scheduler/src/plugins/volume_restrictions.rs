@@ -11,13 +11,6 @@ const DISK_CONFLICT: &str = "node(s) had no available disk";
 
 pub struct VolumeRestrictions;
 
-fn is_disk(volume: &Volume) -> bool {
-    volume.gce_persistent_disk.is_some()
-        || volume.aws_elastic_block_store.is_some()
-        || volume.iscsi.is_some()
-        || volume.rbd.is_some()
-}
-
 /// Whether two volumes are the same disk and cannot share it. All kinds except EBS can be shared read-only.
 fn conflict(one: &Volume, other: &Volume) -> bool {
     let both_read_only = |one: Option<bool>, other: Option<bool>| one == Some(true) && one == other;
@@ -71,12 +64,12 @@ impl Plugin for VolumeRestrictions {
     }
 
     fn pre_filter(&self, cycle: &mut CycleState<'_>) -> Result<bool, String> {
-        Ok(cycle.pod.volumes().iter().any(is_disk) || is_claim_in_use(cycle))
+        Ok(!cycle.pod.disks.is_empty() || is_claim_in_use(cycle))
     }
 
     fn filter(&self, cycle: &CycleState<'_>, slot: usize) -> Result<(), Rejection> {
-        let disks = || cycle.pod.volumes().iter().filter(|volume| is_disk(volume));
-        let mut others = cycle.cache.pods_on(slot).flat_map(|pod| pod.volumes());
+        let disks = || cycle.pod.disks.iter();
+        let mut others = cycle.cache.pods_on(slot).flat_map(|pod| pod.disks.iter());
         if disks().next().is_some()
             && others.any(|other| disks().any(|volume| conflict(volume, other)))
         {

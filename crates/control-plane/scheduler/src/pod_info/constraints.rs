@@ -1,5 +1,6 @@
 //! The parsed scheduling constraints of a pod. Pods with the same template share them.
 
+use std::hash::{Hash, Hasher};
 use std::iter::repeat;
 use std::sync::Arc;
 
@@ -14,8 +15,11 @@ use crate::cache::pod_counters::TermKind;
 use crate::pod_info::selector::Labels;
 use crate::pod_info::terms::{AffinityTerm, SpreadConstraint};
 
-#[derive(Debug)]
+#[derive(Debug, PartialEq, Eq)]
 pub struct PodConstraints {
+    pub scheduler_name: Option<String>,
+    /// Whether the pod has scheduling gates.
+    pub is_gated: bool,
     pub priority: i32,
     pub requests: Resources,
     /// `requests` with defaults for missing CPU and memory requests. Used for scoring.
@@ -35,6 +39,15 @@ pub struct PodConstraints {
     pub node_names: Option<Vec<String>>,
     /// Node-local plugins give the same results for pods with equal signatures.
     pub signature: Arc<str>,
+}
+
+impl Hash for PodConstraints {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        // The signature stands for the requests, the ports and the node affinity.
+        (&self.signature, self.priority).hash(state);
+        (&self.affinity, &self.anti_affinity, &self.preferred).hash(state);
+        (&self.hard_spread, &self.soft_spread).hash(state);
+    }
 }
 
 /// The constraints of a pod that refer to other pods, as the API defines them.
@@ -83,6 +96,12 @@ impl<'a> InterPodSpec<'a> {
     }
 }
 
+/// Whether a pod's constraints depend on its labels.
+pub fn uses_pod_labels(pod: &Pod) -> bool {
+    let spec = pod.spec.as_ref();
+    spec.is_some_and(|spec| InterPodSpec::new(spec).uses_pod_labels())
+}
+
 fn or_empty<T>(list: Option<&Option<Vec<T>>>) -> &[T] {
     list.and_then(Option::as_deref).unwrap_or_default()
 }
@@ -104,6 +123,7 @@ pub fn have_same_constraints(one: &Pod, other: &Pod) -> bool {
         && spec.tolerations == others.tolerations
         && spec.node_selector == others.node_selector
         && spec.scheduler_name == others.scheduler_name
+        && spec.scheduling_gates == others.scheduling_gates
         && spec.priority == others.priority
         && spec.host_network == others.host_network
         && spec.resources == others.resources
@@ -139,7 +159,8 @@ fn same_containers(some: &[Container], others: &[Container]) -> bool {
 }
 
 impl PodConstraints {
-    /// Every field that is read here must be compared in `have_same_constraints`.
+    /// Every field that is read here must be compared in `have_same_constraints`, and covered by the digest in the registry's
+    /// `pod_header`.
     pub fn new(pod: &Pod) -> Self {
         let (requests, non_zero_requests) = pod_requests(pod);
         let empty_labels = Labels::new();
@@ -163,6 +184,11 @@ impl PodConstraints {
         let spread = |it: &TopologySpreadConstraint| SpreadConstraint::new(it, namespace, labels);
         let ports = host_ports(spec);
         Self {
+            scheduler_name: spec.scheduler_name.clone(),
+            is_gated: spec
+                .scheduling_gates
+                .as_ref()
+                .is_some_and(|it| !it.is_empty()),
             priority: spec.priority.unwrap_or(0),
             affinity: inter_pod.affinity.iter().map(term).collect(),
             anti_affinity: inter_pod.anti_affinity.iter().map(term).collect(),

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
+use kontiki_apimachinery::selector::Lookup;
 
 pub type Labels = BTreeMap<String, String>;
 
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 struct Requirement {
     key: String,
     operator: Operator,
@@ -27,7 +28,7 @@ impl Requirement {
     }
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 enum Operator {
     In,
     NotIn,
@@ -36,7 +37,7 @@ enum Operator {
 }
 
 /// A label selector, whose requirements must all hold. `None` matches nothing, like an absent selector.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Selector(Option<Vec<Requirement>>);
 
 impl Selector {
@@ -93,11 +94,21 @@ impl Selector {
         self.and(&Self(Some(requirements.collect())))
     }
 
-    pub fn matches(&self, labels: &Labels) -> bool {
+    /// The keys that a matching object must have, each with the values that it may have.
+    pub fn required_labels(&self) -> impl Iterator<Item = (&str, &[String])> {
+        self.0
+            .iter()
+            .flatten()
+            .filter(|it| it.operator == Operator::In)
+            .map(|it| (it.key.as_str(), it.values.as_slice()))
+    }
+
+    pub fn matches(&self, labels: &impl Lookup) -> bool {
         self.0.as_ref().is_some_and(|requirements| {
             requirements.iter().all(|requirement| {
-                let value = labels.get(&requirement.key);
-                let listed = value.is_some_and(|value| requirement.values.contains(value));
+                let value = labels.lookup(&requirement.key);
+                let listed =
+                    value.is_some_and(|value| requirement.values.iter().any(|it| it == value));
                 match requirement.operator {
                     Operator::In => listed,
                     Operator::NotIn => !listed,

@@ -13,7 +13,7 @@ pub const ZONE: &str = "topology.kubernetes.io/zone";
 const DEFAULTS: [(&str, i64); 2] = [(HOSTNAME, 3), (ZONE, 5)];
 
 /// Selects pods by namespace and labels.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PodSet {
     pub namespaces: BTreeSet<String>,
     pub namespace_selector: Option<Selector>,
@@ -21,14 +21,14 @@ pub struct PodSet {
 }
 
 /// A pod affinity or anti-affinity term.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AffinityTerm {
     pub pods: Arc<PodSet>,
     pub topology_key: Arc<str>,
 }
 
 /// A topology spread constraint.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct SpreadConstraint {
     pub pods: Arc<PodSet>,
     pub topology_key: Arc<str>,

@@ -7,7 +7,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use crate::cache::set_or_remove;
 use crate::pod_info::PodInfo;
-use crate::pod_info::selector::{Labels, Selector};
+use crate::pod_info::selector::Selector;
 
 #[derive(Debug)]
 struct Budget {
@@ -42,17 +42,15 @@ impl Budgets {
                 .unwrap_or(0)
         };
         let mut remaining: Vec<i32> = self.0.values().map(allowed).collect();
-        let empty = Labels::new();
         pods.iter().cloned().partition(|pod| {
-            let labels = pod.labels().unwrap_or(&empty);
             let mut violates = false;
             for (((namespace, _), budget), remaining) in self.0.iter().zip(&mut remaining) {
                 let status = budget.object.status.as_ref();
                 let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
                 let applies = namespace == pod.namespace()
-                    && !labels.is_empty()
+                    && !pod.group.labels.is_empty()
                     && !budget.selector.is_empty()
-                    && budget.selector.matches(labels)
+                    && budget.selector.matches(&*pod.group)
                     && !disrupted.is_some_and(|pods| pods.contains_key(pod.name()));
                 if applies {
                     *remaining -= 1;

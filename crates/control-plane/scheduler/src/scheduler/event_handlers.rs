@@ -50,10 +50,6 @@ pub trait Object {
     fn uid(&self) -> &str;
     /// Decodes the object. `None` if it is not a valid `T`.
     fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>>;
-    /// Decodes the object as a pod. Implementations may skip the fields that the scheduler does not read.
-    fn pod(&self) -> Option<Arc<Pod>> {
-        self.typed()
-    }
 }
 
 /// Decodes an object. The inner `None` means that it was deleted, and the outer one that decoding failed.
@@ -80,7 +76,7 @@ impl Scheduler {
     fn dispatch(&mut self, object: &impl Object, exists: bool, now_ms: u64) -> Option<()> {
         let (namespace, name) = (object.namespace(), object.name());
         match object.resource() {
-            resources::PODS if exists => self.pod_upserted(object.pod()?, now_ms),
+            resources::PODS if exists => self.pod_upserted(object.typed::<Pod>()?, now_ms),
             resources::PODS => self.pod_removed(object.uid(), now_ms),
             resources::NODES => match typed::<Node>(object, exists)? {
                 Some(node) => self.node_upserted(node, now_ms),

@@ -9,7 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::framework::equivalence::EquivalenceClass;
 use crate::framework::{CycleState, Rejection, Scope};
 use crate::plugins::registry::PLUGINS;
-use crate::pod_info::PodInfo;
+use crate::pod_info::DecodedPod;
 use crate::preemption::Preemptor;
 use crate::scheduler::Scheduler;
 
@@ -53,7 +53,10 @@ impl NodeReport {
 impl Scheduler {
     /// Runs all plugins on all nodes. A pod that is already bound is evaluated as if it were pending.
     pub fn report(&mut self, pod: Arc<Pod>) -> Report {
-        let info = Arc::new(PodInfo::new(pod));
+        let info = DecodedPod {
+            info: self.interner.intern_decoded(&pod),
+            pod,
+        };
         let placed = self.cache.remove_pod(&info.uid);
         let profile = self.profile(&info).cloned().unwrap_or_default();
         let nominees = self.competing_nominees(&info);

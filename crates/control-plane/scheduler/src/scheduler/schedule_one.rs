@@ -9,7 +9,7 @@ use crate::framework::fit_error::FitError;
 use crate::framework::profile::Profile;
 use crate::framework::runtime::DEPENDS_ON_PEERS;
 use crate::framework::{ClusterEvent, CycleState};
-use crate::pod_info::PodInfo;
+use crate::pod_info::{DecodedPod, PodInfo};
 use crate::preemption::{Preemption, Preemptor, is_preempted};
 use crate::scheduler::Scheduler;
 
@@ -51,16 +51,21 @@ impl Scheduler {
         let (mut decisions, mut n_unschedulable) = (Vec::new(), 0);
         while decisions.len() < max
             && n_unschedulable < MAX_UNSCHEDULABLE_PER_BATCH
-            && let Some((pod, attempts)) = self.queue.pop()
+            && let Some((info, attempts)) = self.queue.pop()
         {
-            let decision = self.schedule_one(pod, attempts, now_ms);
+            // A pod that cannot be decoded returns to the queue with its next change.
+            let Some(pod) = info.read() else {
+                self.drop_nomination(&info.uid, now_ms);
+                continue;
+            };
+            let decision = self.schedule_one(DecodedPod { pod, info }, attempts, now_ms);
             n_unschedulable += usize::from(matches!(decision, Decision::Unschedulable { .. }));
             decisions.push(decision);
         }
         decisions
     }
 
-    fn schedule_one(&mut self, pod: Arc<PodInfo>, attempts: u32, now_ms: u64) -> Decision {
+    fn schedule_one(&mut self, pod: DecodedPod, attempts: u32, now_ms: u64) -> Decision {
         let profile = self.profile(&pod).cloned().unwrap_or_default();
         let nominees = self.competing_nominees(&pod);
         let old_nomination = self.nominated.get(&pod.uid).map(|(node, _)| node.clone());
@@ -70,7 +75,7 @@ impl Scheduler {
                 let node = self.cache.table.name(slot).to_owned();
                 self.nominated.remove(&pod.uid);
                 self.release_nomination(old_nomination, Some(&node), now_ms);
-                self.cache.add_pod(pod.clone(), &node); // Reserve
+                self.cache.add_pod(pod.info.clone(), &node); // Reserve
                 self.allocate_devices(&pod, slot);
                 let pod = pod_ref(&pod);
                 return Decision::Bind { pod, node };
@@ -92,7 +97,7 @@ impl Scheduler {
             rejected_by |= DEPENDS_ON_PEERS;
         }
         self.queue
-            .add_unschedulable(pod.clone(), attempts, rejected_by, now_ms);
+            .add_unschedulable(pod.info.clone(), attempts, rejected_by, now_ms);
         // A victim that still waits for its volumes is not bound yet: releasing it frees its resources at once.
         victims.retain(|victim| !self.release_if_waiting(&victim.uid, now_ms));
         Decision::Unschedulable {
@@ -111,7 +116,7 @@ impl Scheduler {
     }
 
     /// Allocates devices for a pod's ResourceClaims, and assumes the allocations.
-    fn allocate_devices(&mut self, pod: &PodInfo, slot: usize) {
+    fn allocate_devices(&mut self, pod: &DecodedPod, slot: usize) {
         let extended = self.cache.extended_claim(pod, slot);
         if pod_claims(&pod.pod).is_empty() && extended.is_none() {
             return;
@@ -133,7 +138,7 @@ impl Scheduler {
 
     fn select_node(
         &mut self,
-        pod: &Arc<PodInfo>,
+        pod: &DecodedPod,
         profile: &Profile,
         nominees: &[(usize, Arc<PodInfo>)],
     ) -> NodeSelection {
@@ -222,7 +227,7 @@ impl Scheduler {
                     *other != node || info.priority >= pod.priority
                 };
                 self.nominated.retain(|_, it| keeps_nomination(it));
-                let entry = (node.clone(), pod.clone());
+                let entry = (node.clone(), pod.info.clone());
                 self.nominated.insert(pod.uid.clone(), entry);
                 let victims = victims.iter().map(|victim| pod_ref(victim)).collect();
                 (Some(node), victims, String::new())

@@ -6,6 +6,7 @@ use crate::cache::volumes::VolumeClaim;
 use crate::framework::profile::Profile;
 use crate::framework::{CycleState, Plugin as _};
 use crate::plugins::volume_binding::VolumeBinding;
+use crate::pod_info::DecodedPod;
 use crate::scheduler::Scheduler;
 use crate::scheduler::schedule_one::{Decision, pod_ref};
 
@@ -56,7 +57,11 @@ impl Scheduler {
         let slot = self.cache.table.find(node)?;
         self.cache.table.nodes[slot].as_ref()?;
         let (lookups, profile) = (CounterLookups::default(), Profile::default());
-        let mut cycle = CycleState::new(&self.cache, pod, &lookups, &profile);
+        let pod = DecodedPod {
+            pod: pod.read()?,
+            info: pod.clone(),
+        };
+        let mut cycle = CycleState::new(&self.cache, &pod, &lookups, &profile);
         VolumeBinding.pre_filter(&mut cycle).ok()?;
         let mut claims = cycle.claims.iter();
         if claims.any(|it| matches!(it, VolumeClaim::Bound(None))) {

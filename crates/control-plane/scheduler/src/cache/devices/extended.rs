@@ -18,7 +18,7 @@ use kontiki_kinds::version::is_agent_of_1_35;
 
 use super::{Devices, ParsedClass};
 use crate::cache::Cache;
-use crate::pod_info::PodInfo;
+use crate::pod_info::DecodedPod;
 
 /// Leaves room for the rest of a claim's name.
 const MAX_POD_NAME_CHARS: usize = 200;
@@ -72,7 +72,7 @@ impl Devices {
     }
 
     /// Whether a pod may need a claim for its extended resources on some node.
-    pub fn backs_a_request_of(&self, pod: &PodInfo) -> bool {
+    pub fn backs_a_request_of(&self, pod: &DecodedPod) -> bool {
         pod.requests
             .other
             .keys()
@@ -81,7 +81,7 @@ impl Devices {
 
     fn extended_claim(
         &self,
-        pod: &PodInfo,
+        pod: &DecodedPod,
         node: Option<&Node>,
         allocatable: &Resources,
     ) -> Option<ExtendedClaim> {
@@ -144,7 +144,7 @@ impl Devices {
 
 impl Cache {
     /// The claim that a pod needs for its extended resources on the node in a slot, if any.
-    pub fn extended_claim(&self, pod: &PodInfo, slot: usize) -> Option<ExtendedClaim> {
+    pub fn extended_claim(&self, pod: &DecodedPod, slot: usize) -> Option<ExtendedClaim> {
         self.devices.extended_claim(
             pod,
             self.table.nodes[slot].as_deref(),
@@ -166,7 +166,7 @@ fn request(name: &str, class: &str, count: i64) -> DeviceRequest {
     }
 }
 
-fn claim(pod: &PodInfo, requests: Vec<DeviceRequest>) -> ResourceClaim {
+fn claim(pod: &DecodedPod, requests: Vec<DeviceRequest>) -> ResourceClaim {
     let stem: String = pod.name().chars().take(MAX_POD_NAME_CHARS).collect();
     let suffix: String = pod
         .uid
