@@ -16,13 +16,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use kontiki_base::resources::PODS;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use self::content::Content;
 pub use self::members::JsonMembers;
 pub use self::splice::find_member;
-use self::typed::TypedValues;
+use self::typed::{Class, TypedValues};
 use crate::{DecodeError, Header, Key, Revision, strings, wire};
 
 /// The version of an encoded object that is followed by its creator. Since format 2.
@@ -204,7 +205,12 @@ impl Object {
 
     /// The object as a `T`, without managed fields. It is decoded on first use and shared.
     pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Result<Arc<T>, Error> {
-        self.project(|object| {
+        let class = if self.key.resource == PODS {
+            Class::DecodedPod
+        } else {
+            self.class()
+        };
+        self.cached(class, |object| {
             serde_json::from_slice(&object.json_without_managed_fields()).map_err(|error| Error {
                 key: object.key.clone(),
                 revision: object.revision,
@@ -219,10 +225,26 @@ impl Object {
         &self,
         make: impl FnOnce(&Self) -> Result<T, E>,
     ) -> Result<Arc<T>, E> {
+        self.cached(self.class(), make)
+    }
+
+    fn class(&self) -> Class {
+        if self.key.namespace.is_empty() {
+            Class::ClusterScoped
+        } else {
+            Class::Namespaced
+        }
+    }
+
+    fn cached<T: Send + Sync + 'static, E>(
+        &self,
+        class: Class,
+        make: impl FnOnce(&Self) -> Result<T, E>,
+    ) -> Result<Arc<T>, E> {
         let typed = self.typed.get_or_init(Arc::default);
         match typed.find() {
             Some(found) => Ok(found),
-            None => Ok(typed.keep(Arc::new(make(self)?), !self.key.namespace.is_empty())),
+            None => Ok(typed.keep(Arc::new(make(self)?), class)),
         }
     }
 
@@ -339,8 +361,6 @@ impl fmt::Debug for Object {
 
 #[cfg(test)]
 mod tests {
-    use kontiki_base::resources::PODS;
-
     use super::*;
 
     fn object(json: &str) -> Object {
@@ -416,7 +436,9 @@ mod tests {
 
     #[test]
     fn typed_values_are_decoded_once_per_type() {
-        let object = object(r#"{"metadata":{"name":"web"}}"#);
+        // A node, because other tests may evict the values of namespaced objects at any time.
+        let mut object = object(r#"{"metadata":{"name":"web"}}"#);
+        object.key = Key::new(kontiki_base::resources::NODES, "", "web");
         let first = object.typed::<serde_json::Value>().unwrap();
         let second = object.typed::<serde_json::Value>().unwrap();
         assert!(Arc::ptr_eq(&first, &second));
@@ -427,7 +449,7 @@ mod tests {
                 .typed::<Vec<u8>>()
                 .unwrap_err()
                 .to_string()
-                .contains("pods/default/web")
+                .contains(&object.key.to_string())
         );
     }
 

@@ -1,8 +1,8 @@
 //! Typed values that were decoded from an object's bytes, shared by all readers. The number of objects with such values is
-//! limited: decoded, a pod takes twice the memory of its bytes, and most pods are read once and then left alone.
+//! limited: decoded, a pod takes several times the memory of its bytes, and most pods are read once and then left alone.
 //!
-//! The limit does not apply to cluster-scoped objects. Controllers go through all nodes again and again, and every change of a
-//! pod leads to its node. With the limit, a large cluster would decode a node each time.
+//! The limits do not apply to cluster-scoped objects. Controllers go through all nodes again and again, and every change of a
+//! pod leads to its node. With a limit, a large cluster would decode a node each time.
 
 use std::any::Any;
 use std::collections::VecDeque;
@@ -12,12 +12,27 @@ use parking_lot::{Mutex, RwLock};
 
 /// The maximum number of namespaced objects with cached values. The oldest values are dropped first, and decoded again if needed.
 const MAX_CACHED: usize = 1 << 14;
+/// The maximum number of decoded pods, which take 13 KB or more each. It leaves room for a DaemonSet on 5,000 nodes, whose pods
+/// are all read in each reconcile.
+const MAX_DECODED_PODS: usize = 6 << 10;
+
+/// Decides which limit a value counts towards.
+#[derive(Clone, Copy)]
+pub(super) enum Class {
+    ClusterScoped,
+    Namespaced,
+    DecodedPod,
+}
 
 /// Typed values of one revision of one object.
 #[derive(Default)]
 pub(super) struct TypedValues(RwLock<Vec<Arc<dyn Any + Send + Sync>>>);
 
-static CACHED: Mutex<VecDeque<Weak<TypedValues>>> = Mutex::new(VecDeque::new());
+/// Objects with cached values, oldest first.
+type Queue = Mutex<VecDeque<Weak<TypedValues>>>;
+
+static CACHED: Queue = Mutex::new(VecDeque::new());
+static DECODED_PODS: Queue = Mutex::new(VecDeque::new());
 
 impl TypedValues {
     pub(super) fn find<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
@@ -28,7 +43,7 @@ impl TypedValues {
     pub(super) fn keep<T: Send + Sync + 'static>(
         self: &Arc<Self>,
         fresh: Arc<T>,
-        is_namespaced: bool,
+        class: Class,
     ) -> Arc<T> {
         let mut values = self.0.write();
         if let Some(found) = find(&values) {
@@ -37,18 +52,18 @@ impl TypedValues {
         let is_first = values.is_empty();
         values.push(Arc::clone(&fresh) as Arc<dyn Any + Send + Sync>);
         drop(values);
-        if is_first && is_namespaced {
-            self.track();
+        match class {
+            Class::DecodedPod => self.track(&DECODED_PODS, MAX_DECODED_PODS),
+            Class::Namespaced if is_first => self.track(&CACHED, MAX_CACHED),
+            Class::Namespaced | Class::ClusterScoped => {}
         }
         fresh
     }
 
-    fn track(self: &Arc<Self>) {
-        let mut cached = CACHED.lock();
+    fn track(self: &Arc<Self>, queue: &Queue, limit: usize) {
+        let mut cached = queue.lock();
         cached.push_back(Arc::downgrade(self));
-        let oldest = (cached.len() > MAX_CACHED)
-            .then(|| cached.pop_front())
-            .flatten();
+        let oldest = (cached.len() > limit).then(|| cached.pop_front()).flatten();
         drop(cached);
         if let Some(oldest) = oldest.and_then(|oldest| oldest.upgrade()) {
             let values = std::mem::take(&mut *oldest.0.write());
@@ -68,22 +83,32 @@ mod tests {
 
     #[test]
     fn oldest_values_of_namespaced_objects_are_evicted() {
-        let [pod, node] = [true, false].map(|is_namespaced| {
+        let [secret, node] = [Class::Namespaced, Class::ClusterScoped].map(|class| {
             let values = Arc::new(TypedValues::default());
-            values.keep(Arc::new(1_u32), is_namespaced);
+            values.keep(Arc::new(1_u32), class);
             values
         });
-        assert_eq!(pod.find::<u32>().as_deref(), Some(&1));
+        assert_eq!(secret.find::<u32>().as_deref(), Some(&1));
         for _ in 0..MAX_CACHED {
-            Arc::new(TypedValues::default()).keep(Arc::new(2_u32), true);
+            Arc::new(TypedValues::default()).keep(Arc::new(2_u32), Class::Namespaced);
         }
-        assert!(pod.find::<u32>().is_none());
+        assert!(secret.find::<u32>().is_none());
         assert_eq!(node.find::<u32>().as_deref(), Some(&1));
-        pod.keep(Arc::new(3_u32), true);
+        secret.keep(Arc::new(3_u32), Class::Namespaced);
         assert_eq!(
-            pod.find::<u32>().as_deref(),
+            secret.find::<u32>().as_deref(),
             Some(&3),
             "an evicted value can be cached again"
         );
+
+        // In the same test, because the queues are global.
+        let pod = Arc::new(TypedValues::default());
+        pod.keep(Arc::new(4_u8), Class::Namespaced);
+        pod.keep(Arc::new(5_u32), Class::DecodedPod);
+        for _ in 0..MAX_DECODED_PODS {
+            Arc::new(TypedValues::default()).keep(Arc::new(6_u32), Class::DecodedPod);
+        }
+        assert!(pod.find::<u32>().is_none());
+        assert_eq!(secret.find::<u32>().as_deref(), Some(&3));
     }
 }
