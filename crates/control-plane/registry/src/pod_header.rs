@@ -119,7 +119,9 @@ fn controller(pod: &Value) -> Option<String> {
 fn digest(pod: &Value) -> Option<String> {
     let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
     // After a resize, the requests also depend on the status, which an older replica changes without dropping the digest.
-    let has_changed = metadata["generation"].as_i64().is_some_and(|it| it > 1);
+    // The start of a deletion also counts as a generation.
+    let unchanged = 1 + i64::from(!metadata["deletionTimestamp"].is_null());
+    let has_changed = metadata["generation"].as_i64() > Some(unchanged);
     let is_tracked = |volume: &Value| TRACKED_VOLUMES.iter().any(|it| !volume[*it].is_null());
     let n_containers: usize = CONTAINER_LISTS
         .iter()
@@ -267,6 +269,16 @@ mod tests {
             ),
         ] {
             assert_eq!(digest_with(part, field, value), None, "{field}");
+        }
+    }
+
+    #[test]
+    fn terminating_pod_keeps_its_digest_unless_its_spec_has_changed() {
+        let mut pod = web();
+        pod["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+        for (generation, expected) in [(2, digest(&web())), (3, None)] {
+            pod["metadata"]["generation"] = json!(generation);
+            assert_eq!(digest(&pod), expected);
         }
     }
 
