@@ -24,7 +24,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub struct State {
     pub(crate) current: Snapshot,
-    rings: Rings,
+    pub(crate) rings: Rings,
     ledger: Ledger,
 }
 

@@ -7,6 +7,7 @@
 
 mod content;
 mod members;
+mod memory;
 mod splice;
 mod typed;
 

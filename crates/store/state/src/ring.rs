@@ -1,15 +1,46 @@
-//! Recent events for watches: one ring for each resource, limited in bytes and in number.
+//! Recent events for watches: one ring for each resource.
 //!
-//! Replicas that have applied the same entries have the same events, so a watch can resume on another replica. If the events
-//! after a watch's position are gone, it gets `TooOld` and has to list again.
+//! Events leave a ring when they are old and no list or starting watch holds them (`hold`), and at once when the ring has too many
+//! or all rings together exceed their budget (`set`). This crate has no clock, so the owner of the rings passes the time in.
+//!
+//! Replicas that have applied the same entries have made the same events, so a watch can resume on another replica. How far back
+//! they keep them may differ. If the events after a watch's position are gone, it gets `TooOld` and has to list again.
 
-use std::collections::{BTreeMap, VecDeque};
+mod hold;
+mod set;
+#[cfg(test)]
+mod tests;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
-use kontiki_base::limits;
-use kontiki_base::resources::ResourceId;
-
+pub use self::hold::Hold;
+pub(crate) use self::hold::Holds;
+pub(crate) use self::set::Rings;
 use crate::{Object, Revision};
+
+/// Events are kept at least this long, unless the limits of size are reached. kube-apiserver's watch cache aims at the same.
+pub const WATCH_HISTORY: Duration = Duration::from_secs(75);
+/// The default budget for the events of all resources.
+pub const WATCH_HISTORY_BYTES: usize = 256 << 20;
+/// How often the owner of rings should trim them.
+pub const TRIM_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most events of one resource.
+const MAX_EVENTS: usize = 1 << 18;
+/// Holds have no effect on older events, so that a client that has stopped reading does not keep a ring full.
+const MAX_HELD_AGE: Duration = Duration::from_secs(1800);
+/// The newest events stay at any age, up to this number and this size. That costs little, and lets the watches of a resource that
+/// seldom changes resume after hours.
+const RESERVE_EVENTS: usize = 4096;
+const RESERVE_BYTES: usize = 4 << 20;
+/// The most events that one trim takes from a ring, which limits how long it holds the lock.
+const TRIM_EVENTS: usize = 1 << 14;
+/// A smaller ring is not expected to lose events to the budget, which takes from the largest.
+const LARGE_RING_BYTES: usize = 1 << 20;
+/// The memory of an event without its objects: its entry, and its allocation with the reference counts.
+pub(crate) const EVENT_BYTES: usize = size_of::<Entry>() + size_of::<(usize, usize, Event)>();
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
@@ -29,13 +60,6 @@ pub struct Event {
     pub previous: Option<Arc<Object>>,
 }
 
-impl Event {
-    /// The size that counts against the ring's limit. `previous` usually shares its bytes with an older event, and is left out.
-    fn size_bytes(&self) -> usize {
-        self.object.size_bytes() + 256
-    }
-}
-
 /// Events after the requested revision have been deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("history up to revision {oldest} is gone")]
@@ -44,13 +68,24 @@ pub struct TooOld {
     pub oldest: Revision,
 }
 
+#[derive(Debug)]
+struct Entry {
+    /// A copy of the event's, so that searching and trimming follow no pointers.
+    revision: Revision,
+    /// The memory that is freed with this entry.
+    size_bytes: usize,
+    event: Arc<Event>,
+}
+
 /// Events of one resource, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Ring {
-    events: VecDeque<Arc<Event>>,
+    entries: VecDeque<Entry>,
     size_bytes: usize,
     /// Events up to this revision are not available.
     floor: Revision,
+    /// The times of past trims, each with the newest revision at that time. They tell the age of events.
+    marks: VecDeque<(Duration, Revision)>,
 }
 
 impl Ring {
@@ -62,52 +97,134 @@ impl Ring {
         }
     }
 
-    fn newest(&self) -> Revision {
-        self.events.back().map_or(self.floor, |last| last.revision)
+    pub(crate) fn size_bytes(&self) -> usize {
+        self.size_bytes
     }
 
-    pub(crate) fn push(&mut self, event: Arc<Event>) {
-        let newest = self.newest();
+    fn newest(&self) -> Revision {
+        self.entries.back().map_or(self.floor, |last| last.revision)
+    }
+
+    /// The index of the first event after a revision.
+    fn index_after(&self, after: Revision) -> usize {
+        self.entries.partition_point(|it| it.revision <= after)
+    }
+
+    /// Appends an event that keeps `size_bytes` of memory in use.
+    pub(crate) fn push(&mut self, event: Event, size_bytes: usize) {
+        let (revision, newest) = (event.revision, self.newest());
         assert!(
-            event.revision > newest,
-            "event at revision {} is not after {newest}",
-            event.revision
+            revision > newest,
+            "event at revision {revision} is not after {newest}"
         );
-        self.size_bytes += event.size_bytes();
-        self.events.push_back(event);
-        while self.events.len() > limits::RING_EVENTS || self.size_bytes > limits::RING_BYTES {
+        if self.entries.len() >= MAX_EVENTS {
             self.pop();
         }
+        self.size_bytes += size_bytes;
+        self.entries.push_back(Entry {
+            revision,
+            size_bytes,
+            event: Arc::new(event),
+        });
     }
 
-    fn pop(&mut self) {
-        if let Some(event) = self.events.pop_front() {
-            self.size_bytes -= event.size_bytes();
-            self.floor = event.revision;
+    fn pop(&mut self) -> Option<Arc<Event>> {
+        let entry = self.entries.pop_front()?;
+        self.size_bytes -= entry.size_bytes;
+        self.floor = entry.revision;
+        Some(entry.event)
+    }
+
+    /// Finds the ring's own copy of an object, for an event that will outlast the one that has it now. That one, whose size must
+    /// have included the object, no longer counts it.
+    pub(crate) fn take_over(&mut self, object: &Object) -> Option<Arc<Object>> {
+        let idx = self.index_after(object.revision).checked_sub(1)?;
+        let entry = &mut self.entries[idx];
+        let own = &entry.event.object;
+        if own.revision != object.revision || own.key != object.key {
+            return None;
         }
+        let n_bytes = own.memory_bytes().min(entry.size_bytes);
+        entry.size_bytes -= n_bytes;
+        self.size_bytes -= n_bytes;
+        Some(Arc::clone(own))
+    }
+
+    /// Removes the oldest events until `n_bytes` are freed or the ring is empty. Returns the bytes that were freed.
+    pub(crate) fn free(&mut self, n_bytes: usize) -> usize {
+        let before = self.size_bytes;
+        while before - self.size_bytes < n_bytes && self.pop().is_some() {}
+        before - self.size_bytes
     }
 
     fn compact(&mut self, compacted: Revision) {
-        while self
-            .events
-            .front()
-            .is_some_and(|event| event.revision <= compacted)
-        {
+        for _ in 0..self.index_after(compacted) {
             self.pop();
         }
         self.floor = self.floor.max(compacted);
+    }
+
+    /// Moves the events that are older than `max_age` to `removed`, except for those after `held` and the reserve. An event's age
+    /// counts from the first trim that sees it.
+    pub(crate) fn trim(
+        &mut self,
+        now: Duration,
+        max_age: Duration,
+        held: Option<Revision>,
+        removed: &mut Vec<Arc<Event>>,
+    ) {
+        let newest = self.newest();
+        if self.marks.back().is_none_or(|(_, last)| *last < newest) {
+            self.marks.push_back((now, newest));
+        }
+        let unheld = held.map_or(newest, |held| held.max(self.aged(now, MAX_HELD_AGE)));
+        let n_expired = self.index_after(self.aged(now, max_age).min(unheld));
+        for _ in 0..n_expired.min(TRIM_EVENTS) {
+            if self.entries.len() <= RESERVE_EVENTS && self.size_bytes <= RESERVE_BYTES {
+                break;
+            }
+            removed.extend(self.pop());
+        }
+        let n_unused = self.marks.partition_point(|(_, it)| *it <= self.floor);
+        self.marks.drain(..n_unused);
+        if self.entries.capacity() > 4 * self.entries.len().max(RESERVE_EVENTS) {
+            self.entries.shrink_to(2 * self.entries.len());
+        }
+    }
+
+    /// The revision up to which all events are at least this old.
+    fn aged(&self, now: Duration, age: Duration) -> Revision {
+        let is_aged = |(time, _): &(Duration, Revision)| now.saturating_sub(*time) >= age;
+        let last = self.marks.partition_point(is_aged).checked_sub(1);
+        last.map_or(0, |idx| self.marks[idx].1)
     }
 
     pub(crate) fn since(&self, after: Revision, max: usize) -> Result<Vec<Arc<Event>>, TooOld> {
         if after < self.floor {
             return Err(TooOld { oldest: self.floor });
         }
-        let start = self.events.partition_point(|event| event.revision <= after);
-        Ok(self.events.range(start..).take(max).cloned().collect())
+        let entries = self.entries.range(self.index_after(after)..).take(max);
+        Ok(entries.map(|entry| Arc::clone(&entry.event)).collect())
+    }
+
+    /// See `History::is_far_behind`.
+    pub(crate) fn is_far_behind(&self, revision: Revision) -> bool {
+        let n_newer = self.entries.len() - self.index_after(revision);
+        self.size_bytes >= LARGE_RING_BYTES && 4 * n_newer >= self.entries.len()
+    }
+
+    /// See `Store::replay_start`.
+    fn replay_start(&self, max: usize) -> Revision {
+        let mut n_skipped = self.entries.len().saturating_sub(max);
+        if self.size_bytes >= LARGE_RING_BYTES {
+            n_skipped = n_skipped.max(self.entries.len() / 4);
+        }
+        let last = n_skipped.checked_sub(1);
+        last.map_or(self.floor, |idx| self.entries[idx].revision)
     }
 
     fn validate(&self, revision: Revision) -> Result<(), String> {
-        let revisions = self.events.iter().map(|event| event.revision);
+        let revisions = self.entries.iter().map(|entry| entry.revision);
         if !revisions.clone().is_sorted_by(|a, b| a < b) {
             return Err("events are out of order".into());
         }
@@ -117,171 +234,10 @@ impl Ring {
         {
             return Err(format!("events outside ({}, {revision}]", self.floor));
         }
-        let size_bytes: usize = self.events.iter().map(|event| event.size_bytes()).sum();
-        if size_bytes != self.size_bytes || size_bytes > limits::RING_BYTES {
+        let size_bytes: usize = self.entries.iter().map(|entry| entry.size_bytes).sum();
+        if size_bytes != self.size_bytes {
             return Err(format!("{size_bytes} bytes, counted {}", self.size_bytes));
         }
         Ok(())
-    }
-}
-
-/// The rings of all resources.
-#[derive(Debug, Default)]
-pub(crate) struct Rings {
-    rings: BTreeMap<ResourceId, Ring>,
-    /// The `floor` of resources that have no ring.
-    floor: Revision,
-}
-
-impl Rings {
-    /// Empty rings whose history begins after `floor`.
-    pub(crate) fn starting_at(floor: Revision) -> Self {
-        Self {
-            rings: BTreeMap::new(),
-            floor,
-        }
-    }
-
-    pub(crate) fn push(&mut self, event: Event) {
-        let resource = &event.object.key.resource;
-        if !self.rings.contains_key(resource) {
-            if self.rings.len() >= limits::RINGS {
-                self.evict_least_recent();
-            }
-            let ring = Ring::starting_at(self.floor);
-            self.rings.insert(resource.clone(), ring);
-        }
-        let ring = self
-            .rings
-            .get_mut(resource)
-            .expect("the ring was inserted above");
-        ring.push(Arc::new(event));
-    }
-
-    /// Removes the ring with the oldest last event, to make room for another resource. `floor` rises accordingly, so that no
-    /// watch misses an event unnoticed.
-    fn evict_least_recent(&mut self) {
-        let least_recent = self.rings.iter().min_by_key(|(_, ring)| ring.newest());
-        let least_recent = least_recent.map(|(resource, _)| resource.clone());
-        if let Some(evicted) = least_recent.and_then(|resource| self.rings.remove(&resource)) {
-            self.floor = self.floor.max(evicted.newest());
-        }
-    }
-
-    pub(crate) fn compact(&mut self, compacted: Revision) {
-        self.floor = self.floor.max(compacted);
-        self.rings
-            .values_mut()
-            .for_each(|ring| ring.compact(compacted));
-    }
-
-    pub(crate) fn since(
-        &self,
-        resource: &ResourceId,
-        after: Revision,
-        max: usize,
-    ) -> Result<Vec<Arc<Event>>, TooOld> {
-        match self.rings.get(resource) {
-            Some(ring) => ring.since(after, max),
-            None if after < self.floor => Err(TooOld { oldest: self.floor }),
-            None => Ok(Vec::new()),
-        }
-    }
-
-    pub(crate) fn validate(&self, revision: Revision) -> Result<(), String> {
-        self.rings.iter().try_for_each(|(resource, ring)| {
-            ring.validate(revision)
-                .map_err(|reason| format!("ring of {resource}: {reason}"))
-        })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use kontiki_base::resources::{NODES, PODS};
-
-    use super::*;
-    use crate::{Header, Key};
-
-    fn event(revision: Revision, n_bytes: usize) -> Event {
-        resource_event("pods", revision, n_bytes)
-    }
-
-    fn resource_event(resource: &str, revision: Revision, n_bytes: usize) -> Event {
-        let bytes = Bytes::from(vec![b' '; n_bytes]);
-        let key = Key::new(ResourceId::new(resource), "default", "web");
-        let object = Arc::new(Object::new(key, revision, 1, Header::default(), bytes));
-        Event {
-            revision,
-            kind: EventKind::Modified,
-            object,
-            previous: None,
-        }
-    }
-
-    #[test]
-    fn ring_keeps_the_newest_events_within_both_limits() {
-        let mut rings = Rings::starting_at(10);
-        for revision in 11..=(limits::RING_EVENTS as u64 + 20) {
-            rings.push(event(revision, 1));
-        }
-        assert_eq!(rings.since(PODS, 10, 1).unwrap_err(), TooOld { oldest: 20 });
-        assert_eq!(rings.since(PODS, 20, 3).unwrap()[0].revision, 21);
-        let newest = limits::RING_EVENTS as u64 + 20;
-        for n in 1..=20 {
-            rings.push(event(newest + n, limits::OBJECT_BYTES));
-        }
-        rings.validate(newest + 20).unwrap();
-        let kept = limits::RING_BYTES / (limits::OBJECT_BYTES + 256);
-        assert_eq!(
-            rings
-                .since(PODS, newest + 20 - kept as u64, 99)
-                .unwrap()
-                .len(),
-            kept
-        );
-    }
-
-    #[test]
-    fn least_recently_changed_ring_is_evicted_without_losing_events_silently() {
-        let mut rings = Rings::default();
-        rings.push(event(1, 1));
-        rings.push(resource_event("gone", 2, 1));
-        rings.push(event(3, 1));
-        let n_rings = limits::RINGS as u64;
-        for n in 0..n_rings - 1 {
-            rings.push(resource_event(&format!("{n}.example.com"), 4 + n, 1));
-        }
-        assert_eq!(rings.rings.len(), limits::RINGS);
-        assert_eq!(
-            rings.since(&ResourceId::new("gone"), 1, 9).unwrap_err(),
-            TooOld { oldest: 2 }
-        );
-        assert!(
-            rings
-                .since(&ResourceId::new("gone"), 2, 9)
-                .unwrap()
-                .is_empty()
-        );
-        assert_eq!(rings.since(PODS, 0, 9).unwrap().len(), 2);
-        rings.push(resource_event("gone", 4 + n_rings, 1));
-        assert_eq!(
-            rings.since(&ResourceId::new("gone"), 3, 9).unwrap().len(),
-            1
-        );
-        rings.validate(4 + n_rings).unwrap();
-    }
-
-    #[test]
-    fn compaction_and_unknown_resources_share_the_floor() {
-        let mut rings = Rings::starting_at(5);
-        (6..=9).for_each(|revision| rings.push(event(revision, 1)));
-        assert!(rings.since(NODES, 5, 9).unwrap().is_empty());
-        rings.compact(7);
-        assert_eq!(rings.since(NODES, 6, 9).unwrap_err(), TooOld { oldest: 7 });
-        assert_eq!(rings.since(PODS, 6, 9).unwrap_err(), TooOld { oldest: 7 });
-        assert_eq!(rings.since(PODS, 7, 9).unwrap().len(), 2);
-        assert!(rings.since(PODS, 99, 9).unwrap().is_empty());
     }
 }

@@ -2,15 +2,17 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_base::metrics::METRICS;
 use kontiki_base::resources::ResourceId;
 use parking_lot::RwLock;
 
 use crate::interest::Interests;
+use crate::ring::Holds;
 use crate::{
-    Applied, Command, Event, Interest, Listener, LogIndex, Revision, Snapshot, State, Subscription,
-    Term, TooOld, Waker,
+    Applied, Command, Event, Hold, Interest, Listener, LogIndex, Revision, Snapshot, State,
+    Subscription, Term, TooOld, Waker,
 };
 
 /// A shared, concurrently readable state.
@@ -23,6 +25,7 @@ struct Shared {
     /// `state` is still locked, so whoever has seen an event also finds its revision here.
     published: RwLock<Snapshot>,
     interests: Arc<Interests>,
+    holds: Arc<Holds>,
 }
 
 impl Default for Store {
@@ -38,6 +41,7 @@ impl Store {
             state: RwLock::new(state),
             published,
             interests: Arc::default(),
+            holds: Arc::default(),
         }))
     }
 
@@ -60,12 +64,13 @@ impl Store {
     }
 
     /// Replaces the whole state after a snapshot was installed. Watches have to start over.
-    pub fn replace(&self, new: State) {
+    pub fn replace(&self, mut new: State) {
         let mut state = self.0.state.write();
         assert!(
             new.current.index >= state.current.index,
             "a snapshot must not be older than the state"
         );
+        new.rings.set_budget(state.rings.budget_bytes());
         let current = new.snapshot();
         let published = std::mem::replace(&mut *self.0.published.write(), current);
         let before = std::mem::replace(&mut *state, new);
@@ -93,6 +98,40 @@ impl Store {
         max: usize,
     ) -> Result<Vec<Arc<Event>>, TooOld> {
         self.0.state.read().events_since(resource, after, max)
+    }
+
+    /// The revision from which to replay as many events of a resource as is safe, at most `max`. This leaves out the oldest ones
+    /// of a large ring, which may be gone before they are read.
+    pub fn replay_start(&self, resource: &ResourceId, max: usize) -> Revision {
+        self.0.state.read().rings.replay_start(resource, max)
+    }
+
+    /// See `History::is_far_behind`.
+    pub fn is_far_behind(&self, resource: &ResourceId, revision: Revision) -> bool {
+        self.0.state.read().rings.is_far_behind(resource, revision)
+    }
+
+    /// Keeps the events of a resource after a revision from expiring.
+    pub fn hold(&self, resource: &ResourceId, after: Revision) -> Hold {
+        self.0.holds.add(resource, after)
+    }
+
+    /// Limits the memory of the events of all resources together.
+    pub fn set_event_budget(&self, budget_bytes: usize) {
+        self.0.state.write().rings.set_budget(budget_bytes);
+    }
+
+    /// The memory that the events of all resources keep in use.
+    pub fn event_bytes(&self) -> usize {
+        self.0.state.read().rings.size_bytes()
+    }
+
+    /// Removes the events that have expired. Call it every `TRIM_INTERVAL`, with the time of a monotonic clock.
+    pub fn trim_events(&self, now: Duration) {
+        let (held, objects) = (self.0.holds.lowest(now), self.snapshot());
+        let removed = self.0.state.write().rings.trim(now, &objects, &held);
+        // Freeing the events takes time, so do it after releasing the lock.
+        drop(removed);
     }
 
     /// Calls `waker` after each apply that touches `interest`, until the subscription is dropped.

@@ -97,6 +97,11 @@ impl Content {
         whole
     }
 
+    /// The size of the delta; `None` if the bytes are kept whole.
+    pub(super) fn delta_bytes(&self) -> Option<usize> {
+        self.delta.as_deref().map(<[u8]>::len)
+    }
+
     /// The uncompressed size.
     pub(super) fn size_bytes(&self) -> usize {
         self.size_bytes

@@ -1,0 +1,63 @@
+//! Estimates of an object's memory, by which the rings of events keep their budget.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Object;
+use crate::intern;
+
+/// The reference counts of an object, of its name and of its uid.
+const COUNTS_BYTES: usize = 6 * size_of::<usize>();
+/// The size of a decoded object, relative to its JSON.
+const DECODED_FACTOR: usize = 2;
+
+impl Object {
+    /// The memory of this object, without what many objects share: interned strings, and the base of a delta.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        match self.content.delta_bytes() {
+            Some(_) => self.unshared_bytes(),
+            None => self.unshared_bytes() + self.size_bytes(),
+        }
+    }
+
+    /// The memory that a copy by `with_revision` takes in addition.
+    pub(crate) fn unshared_bytes(&self) -> usize {
+        let header = &self.header;
+        let lists = size_of_val(&*header.labels)
+            + size_of_val(&*header.fields)
+            + size_of_val(&*header.owners);
+        let strings = self.key.name.len() + header.uid.len();
+        size_of::<Self>() + COUNTS_BYTES + lists + strings + self.content.delta_bytes().unwrap_or(0)
+    }
+
+    /// An allowance for typed values. Those of namespaced objects have a limit of their own.
+    pub(crate) fn decoded_bytes(&self) -> usize {
+        if self.key.namespace.is_empty() {
+            DECODED_FACTOR * self.size_bytes()
+        } else {
+            0
+        }
+    }
+
+    /// A copy of a received object that shares its memory as stored objects do.
+    pub(crate) fn to_stored(&self) -> Arc<Self> {
+        let (mut key, mut header) = (self.key.clone(), self.header.clone());
+        let mut pool = intern::pool();
+        key.namespace = pool.intern(&key.namespace);
+        for (name, value) in header.labels.iter_mut().chain(&mut header.fields) {
+            *name = pool.intern(name);
+            *value = pool.intern(value);
+        }
+        drop(pool);
+        // The received bytes are a slice of a whole message, which they would keep in memory.
+        let bytes = Bytes::copy_from_slice(&self.bytes());
+        Arc::new(Self::stored(
+            key,
+            self.revision,
+            self.created,
+            header,
+            bytes,
+        ))
+    }
+}
