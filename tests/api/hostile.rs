@@ -119,7 +119,12 @@ fn server_survives_hostile_input() {
 }
 
 async fn run_all_cases() {
-    let server = TestServer::start(|config| config.allow_loopback_extensions = true).await;
+    let server = TestServer::start(|config| {
+        config.allow_loopback_extensions = true;
+        // Cases can overflow a small history, and it does not hide other growth of the server's memory.
+        config.watch_history_size = Some(lists::HISTORY_MIB);
+    })
+    .await;
     let only = std::env::var("KONTIKI_HOSTILE_ROW").ok();
     let mut failures = Vec::new();
     for case in ALL_CASES.iter().copied().flatten() {

@@ -19,10 +19,12 @@ pub const CASES: &[Case] = &[
     case!(15, "resource versions in the future", future_revisions),
 ];
 
+/// The server's `watch-history-size`.
+pub const HISTORY_MIB: u64 = 8;
 /// Objects of this size fill their resource's event ring in a few writes.
 const LARGE_BYTES: usize = 1 << 20;
-/// Enough large writes to overflow the 8 MiB ring.
-const LARGE_WRITES: usize = 12;
+/// Enough large writes to overflow the history.
+const LARGE_WRITES: u64 = HISTORY_MIB + 4;
 /// More lists at distinct revisions than the server keeps snapshots for.
 const LISTS: usize = 80;
 

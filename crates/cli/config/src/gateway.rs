@@ -25,6 +25,8 @@ pub struct GatewayConfig {
     /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can read the file.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub dashboard: bool,
+    /// Memory for the recent events of all kinds, in MiB; defaults to 256.
+    pub watch_history_size: Option<u64>,
     /// Join with a token, unless the gateway already has a certificate.
     pub join: Option<JoinConfig>,
     /// Whether `kontiki upgrade` may replace the binary of this process; defaults to true.
@@ -41,6 +43,7 @@ impl Default for GatewayConfig {
             listen: SocketAddr::from(([0, 0, 0, 0], 6443)),
             hosts: Vec::new(),
             dashboard: true,
+            watch_history_size: None,
             join: None,
             remote_upgrade: None,
             log: "info".into(),
@@ -51,6 +54,7 @@ impl Default for GatewayConfig {
 impl GatewayConfig {
     /// Fills in derived defaults and validates the combination of settings.
     pub fn complete(mut self) -> Result<Self> {
+        self.watch_history_bytes()?;
         if self.name.is_empty() {
             self.name = host_name();
         }

@@ -6,6 +6,7 @@ mod brief;
 mod gateway;
 mod scheduling;
 mod shared_address;
+mod watch_history;
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -88,6 +89,8 @@ pub struct ServerConfig {
     /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can read the file.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub dashboard: bool,
+    /// Memory for the recent events of all kinds, in MiB; defaults to 256.
+    pub watch_history_size: Option<u64>,
     /// Resources whose objects are encrypted on this replica's disk, like `secrets`, `widgets.example.com`, `*.apps`, `*.*`;
     /// empty for none.
     pub encryption_resources: Vec<String>,
@@ -245,6 +248,7 @@ impl Default for ServerConfig {
             authentication_config: None,
             allow_service_external_ips: false,
             dashboard: true,
+            watch_history_size: None,
             encryption_resources: vec!["secrets".into()],
             encryption_keyring_file: None,
             audit_policy_file: None,
@@ -361,6 +365,7 @@ impl ServerConfig {
                 "the IPv6 network in cluster-cidr must be a /64 or larger, because each node gets a /64"
             );
         }
+        self.watch_history_bytes()?;
         self.complete_shared_address()?;
         self.encrypted_resources()?;
         if self.node_port_first > self.node_port_last {

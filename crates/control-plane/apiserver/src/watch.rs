@@ -11,7 +11,17 @@ use kontiki_base::concurrency::ConcurrencyLimiter;
 use kontiki_base::limits::{WATCHES, WATCHES_PER_USER};
 use kontiki_base::metrics::METRICS;
 
+use crate::server::ApiServer;
+
 /// Limits the number of watches in a process, in total and per user.
 pub(crate) fn limiter() -> Arc<ConcurrencyLimiter> {
     ConcurrencyLimiter::new("watches", WATCHES, WATCHES_PER_USER, &METRICS.watches)
+}
+
+impl ApiServer {
+    /// Drops the events and the snapshots of lists that have expired. Call it every `kontiki_state::TRIM_INTERVAL`.
+    pub fn trim_watch_history(&self) {
+        self.0.history.expire(self.now_unix_ms());
+        self.store().trim_events(self.options().clock.monotonic());
+    }
 }

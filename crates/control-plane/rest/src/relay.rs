@@ -50,7 +50,8 @@ struct Relay {
     checks: Vec<Check>,
 }
 
-pub fn router(replicas: Arc<dyn Replicas>) -> Router {
+/// The routes of a gateway. `history_bytes` limits the memory of the events that it keeps for watches.
+pub fn router(replicas: Arc<dyn Replicas>, history_bytes: usize) -> Router {
     let definitions = Definitions::follow(replicas.clone());
     let followed = definitions.clone();
     let is_connected = move || {
@@ -61,7 +62,7 @@ pub fn router(replicas: Arc<dyn Replicas>) -> Router {
         }
     };
     let relay = Arc::new(Relay {
-        rings: Arc::new(Rings::new(replicas.clone())),
+        rings: Arc::new(Rings::new(replicas.clone(), history_bytes)),
         replicas,
         definitions,
         watch_state: SharedWatchState::default(),
@@ -125,11 +126,14 @@ async fn watch(
     let Some(from) = watches::take_resume_revision(&mut response)? else {
         return Ok(response);
     };
-    match relay.rings.get_or_open(prepared.kind()).await {
-        Some(ring) => prepared.resume(&relay.watch_state, ring, from, response),
-        // Without a ring the replica serves the watch as well.
-        None => forward::forward_request(&*relay.replicas, fallback_request, false).await,
+    let ring = relay.rings.get_or_open(prepared.kind()).await;
+    if let Some(ring) = ring.filter(|ring| ring.can_resume(prepared.kind(), from)) {
+        return prepared.resume(&relay.watch_state, ring, from, response);
     }
+    // Without a ring that reaches back far enough, the replica serves the watch as well. That happens after a slow list, for
+    // which only the replica holds events.
+    drop(response);
+    forward::forward_request(&*relay.replicas, fallback_request, false).await
 }
 
 /// Serves the gateway's own metrics. The request is forwarded first, so that a replica authorizes it.

@@ -66,7 +66,7 @@ pub async fn run(config: GatewayConfig) -> Result<()> {
     let renewal = spawn(TaskKind::Housekeeping, renewal);
     let revocations = relay::follow_revocations(remote.clone(), connections.clone());
     let revocations = spawn(TaskKind::Housekeeping, revocations);
-    let router = relay::router(remote as Arc<dyn Replicas>);
+    let router = relay::router(remote as Arc<dyn Replicas>, config.watch_history_bytes()?);
     let router = kontiki_dashboard::mount_on_gateway(router, config.dashboard);
     let listener = port.listen()?;
     tracing::info!(name = config.name, listen = %config.listen, ?servers, "serving");

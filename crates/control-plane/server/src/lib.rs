@@ -22,6 +22,7 @@ mod renew;
 mod runtime;
 mod setting;
 mod upgrades;
+mod watch_history;
 
 use std::sync::Arc;
 
@@ -117,6 +118,8 @@ impl Replica {
         authentication: Authentication,
         backups: Option<backup::Schedule>,
     ) -> Result<Self> {
+        let history_bytes = config.watch_history_bytes()?;
+        consensus.store().set_event_budget(history_bytes);
         let connections = OpenConnections::default();
         let directory =
             directory::Tasks::start(&config, &consensus, contact.clone(), connections.clone());
@@ -177,10 +180,12 @@ impl Replica {
             let authorities = authorities.clone();
             schedule.run(consensus.clone(), move || authorities.files())
         });
+        let trimming = watch_history::trim(api.clone());
         let renewal = renew::run(config, authorities, cert, consensus.clone(), api);
         let mut housekeeping = vec![
             spawn(TaskKind::Housekeeping, format::run(consensus.clone())),
             spawn(TaskKind::Housekeeping, history::expire(consensus.clone())),
+            spawn(TaskKind::Housekeeping, trimming),
             spawn(TaskKind::Housekeeping, extensions),
             spawn(TaskKind::Housekeeping, promoting),
             spawn(TaskKind::Housekeeping, tracking),

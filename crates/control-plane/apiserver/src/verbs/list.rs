@@ -3,6 +3,8 @@
 //! All pages of a list show the state at the revision of the first page. That snapshot is kept for a while. On another replica,
 //! or after it was dropped, the state is reconstructed from recent events. If they are gone too, or the token is older than the
 //! time for which upstream keeps history, the client gets a 410 with a token to continue at the current revision.
+//!
+//! A client may watch from the list's revision next, so the events since are held while the list is sent or can be continued.
 
 pub(crate) mod history;
 pub(crate) mod items;
@@ -48,8 +50,11 @@ impl ApiServer {
             return self.list_computed(target, options).await;
         }
         let page = self.list_unchecked(context, target, options).await?;
+        let hold = self.store().hold(target.kind.resource(), page.revision);
         let page = self.with_node_leases(target, options, page).await?;
-        self.convert_page(&target.kind, page).await
+        let mut page = self.convert_page(&target.kind, page).await?;
+        page.items.attach(hold);
+        Ok(page)
     }
 
     /// `list` without authorization, with objects in their stored version.
@@ -72,6 +77,11 @@ impl ApiServer {
             Some(token) => self.view_of_token(context, target, token).await?,
             None => self.view_of_options(context, target, options).await?,
         };
+        let (history, resource) = (&self.0.history, target.kind.resource());
+        if token.is_some() {
+            // Unless there turns out to be a further page, for which the view is kept again below.
+            history.finish(resource, view.revision());
+        }
         if options.limit == 0 && options.max_bytes == 0 && selection.is_everything() {
             return Ok(whole_list(view, target, token));
         }
@@ -83,7 +93,7 @@ impl ApiServer {
             take_page(&view, target, &selection, token.as_ref(), options, now_ms)
         };
         if !page.continue_.is_empty() {
-            self.0.history.keep(view.base().clone(), now_ms);
+            history.keep(self.store(), resource, view, now_ms);
         }
         Ok(page)
     }
@@ -173,10 +183,9 @@ impl ApiServer {
     }
 
     fn view_at(&self, target: &Target, revision: Revision) -> Option<View> {
-        if let Some(kept) = self.0.history.find(revision) {
-            return Some(View::now(kept));
-        }
-        View::rewound(self.store(), target.kind.resource(), revision)
+        let resource = target.kind.resource();
+        let kept = self.0.history.find(resource, revision);
+        kept.or_else(|| View::rewound(self.store(), resource, revision))
     }
 }
 

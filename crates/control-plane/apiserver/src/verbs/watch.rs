@@ -1,11 +1,12 @@
 //! Watch: follows the store's recent events from a position, with a filter.
 //!
 //! The store only notifies a watch of events that may interest it. There is no queue per watch: each reads the shared events at
-//! its own pace. If events are dropped before a slow watch has read them, it ends with a 410.
+//! its own pace. If events are dropped before a slow watch has read them, it ends with a 410. From its start until it has first
+//! caught up, a watch holds the events that it has yet to read.
 //!
 //! ```text
 //! start ─▶ initial ADDED (no or "0" revision, or sendInitialEvents) ─▶ [bookmark: initial end] ─▶ follow ─▶ end
-//!                                                          follow: events | bookmark each minute | 410 | timeout
+//!                                                          follow: events | bookmark by time or progress | 410 | timeout
 //! ```
 
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use kontiki_base::metrics::METRICS;
 use kontiki_base::random::{Random, SystemRandom};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{RemoteHistory, Revision, Snapshot};
+use kontiki_state::{Hold, RemoteHistory, Revision, Snapshot};
 use tokio::time::Instant;
 
 use crate::authn::service_accounts::limit_key;
@@ -35,6 +36,8 @@ pub type WatchStream = BoxStream<'static, Result<WatchEvent, Status>>;
 
 /// Time between bookmarks. Upstream's is about a minute.
 pub(crate) const BOOKMARK_INTERVAL: Duration = Duration::from_secs(55);
+/// How often a watch checks whether other objects have changed so much that its client needs a bookmark earlier.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum lifetime of a watch without a timeout (upstream's `--min-request-timeout`).
 const MIN_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -43,6 +46,8 @@ pub(crate) struct StartedWatch {
     pub(crate) permit: Permit,
     pub(crate) reader: WatchReader,
     pub(crate) cursor: Revision,
+    /// Holds the events after `cursor`.
+    pub(crate) hold: Hold,
     pub(crate) plan: Plan,
 }
 
@@ -121,6 +126,7 @@ impl ApiServer {
         };
         Ok(StartedWatch {
             permit,
+            hold: reader.hold(cursor),
             reader,
             cursor,
             plan,
@@ -163,9 +169,12 @@ pub(crate) fn follow_relay(
     from: Revision,
 ) -> Result<WatchStream, Status> {
     let selection = Selection::for_watch(target, options)?;
+    let permit = watches.try_acquire(None)?;
+    let reader = WatchReader::new(Arc::new(relay), target, selection);
     let events = stream(StartedWatch {
-        permit: watches.try_acquire(None)?,
-        reader: WatchReader::new(Arc::new(relay), target, selection),
+        permit,
+        hold: reader.hold(from),
+        reader,
         cursor: from,
         plan: Plan::following(options, &SystemRandom),
     });
@@ -207,10 +216,12 @@ fn stream(
         permit,
         reader,
         mut cursor,
+        hold,
         plan,
     } = started;
     async_stream::stream! {
         let _permit = permit;
+        let mut hold = Some(hold);
         // A single timer for the end and for all bookmarks, because it is polled with every event.
         let timer = tokio::time::sleep(plan.timeout);
         tokio::pin!(timer);
@@ -227,9 +238,10 @@ fn stream(
         if !plan.follows {
             return;
         }
-        let next_bookmark = || end.min(Instant::now() + plan.bookmark_interval);
+        let next_check = || end.min(Instant::now() + plan.bookmark_interval.min(PROGRESS_INTERVAL));
+        let mut bookmark_due = Instant::now() + plan.bookmark_interval;
         if plan.bookmarks {
-            timer.as_mut().reset(next_bookmark());
+            timer.as_mut().reset(next_check());
         }
         let mut last_bookmark = cursor;
         loop {
@@ -240,9 +252,15 @@ fn stream(
                     return;
                 }
             };
-            for event in batch.into_iter().flatten() {
+            for event in batch.events {
                 METRICS.watch_events_total.inc();
                 yield Ok(event);
+            }
+            if batch.has_more {
+                // A watch that selects few events would otherwise keep its thread until it has read the whole ring.
+                tokio::task::yield_now().await;
+            } else {
+                drop(hold.take());
             }
             tokio::select! {
                 // In this order, so that a watch ends in time even if there are always new events.
@@ -252,8 +270,12 @@ fn stream(
                     if timer.deadline() >= end {
                         break;
                     }
-                    timer.as_mut().reset(next_bookmark());
-                    if cursor > last_bookmark {
+                    let is_due = Instant::now() >= bookmark_due;
+                    if is_due {
+                        bookmark_due = Instant::now() + plan.bookmark_interval;
+                    }
+                    timer.as_mut().reset(next_check());
+                    if cursor > last_bookmark && (is_due || reader.is_far_behind(last_bookmark)) {
                         last_bookmark = cursor;
                         yield Ok(WatchEvent::Bookmark { revision: cursor, initial_end: false });
                     }

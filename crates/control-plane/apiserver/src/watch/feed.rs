@@ -10,7 +10,7 @@ use futures::stream::BoxStream;
 use kontiki_base::limits::{FEED_BYTES, WATCH_BATCH};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{Event, Interest, Object, Revision, TooOld};
+use kontiki_state::{Event, Interest, Object, Revision};
 use tokio::sync::Notify;
 
 use crate::errors::too_old_revision;
@@ -20,11 +20,13 @@ use crate::versions::converted_size;
 
 /// How often an idle feed reports its current revision.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
+/// The most past events that a feed begins with. A gateway's watchers get no new event until these have been sent.
+const REPLAY_EVENTS: usize = 1 << 15;
 
 /// Where a feed begins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Start {
-    /// At the oldest retained event.
+    /// At the oldest retained event, or at a later one if there are many.
     Oldest,
     After(Revision),
     /// With the current objects.
@@ -62,7 +64,7 @@ impl ApiServer {
         let since = |after| self.store().events_since(&resource, after, 1);
         let mut present = None;
         let floor = match start {
-            Start::Oldest => since(0).map_or_else(|TooOld { oldest }| oldest, |_| 0),
+            Start::Oldest => self.store().replay_start(&resource, REPLAY_EVENTS),
             Start::After(revision) => {
                 self.wait_revision(revision).await?;
                 since(revision).map_err(|error| too_old_revision(revision, error.oldest))?;
@@ -75,10 +77,11 @@ impl ApiServer {
                 snapshot.revision()
             }
         };
+        let hold = self.store().hold(&resource, floor);
         let (server, kind) = (self.clone(), kind.clone());
         let pieces = async_stream::try_stream! {
             let _held = (permit, subscription);
-            let mut cursor = floor;
+            let (mut cursor, mut hold) = (floor, Some(hold));
             for chunk in chunk_by_size(present.unwrap_or_default(), |object| converted_size(&kind, object)) {
                 yield FeedChunk { objects: server.convert_feed_objects(&kind, chunk).await?, ..FeedChunk::default() };
             }
@@ -98,6 +101,7 @@ impl ApiServer {
                 if !is_caught_up {
                     continue;
                 }
+                drop(hold.take());
                 cursor = cursor.max(now);
                 if tokio::time::timeout(PROGRESS_INTERVAL, woken.notified()).await.is_err() {
                     // End the feed if its kind is no longer served, even without events.

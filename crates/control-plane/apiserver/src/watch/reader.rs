@@ -13,7 +13,8 @@ use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_scheme::kind::Kind;
 use kontiki_state::{
-    Event, EventKind, FanOut, History, Interest, Listener, Object, Revision, Snapshot, Subscription,
+    Event, EventKind, FanOut, History, Hold, Interest, Listener, Object, Revision, Snapshot,
+    Subscription,
 };
 use tokio::runtime::Handle;
 
@@ -30,6 +31,15 @@ pub(crate) struct WatchReader {
     single: Option<(String, String)>,
     notifications: Arc<Notifications>,
     subscription: Subscription,
+}
+
+/// The result of one read from the ring.
+#[derive(Default)]
+pub(crate) struct Batch {
+    /// The events that the watch selects.
+    pub(crate) events: Vec<WatchEvent>,
+    /// The read ended at its limit, not at the end of the ring.
+    pub(crate) has_more: bool,
 }
 
 /// The pending notifications of a watch.
@@ -137,6 +147,16 @@ impl WatchReader {
         }
     }
 
+    /// Keeps the events after a revision from expiring.
+    pub(crate) fn hold(&self, after: Revision) -> Hold {
+        self.history.hold(&self.resource, after)
+    }
+
+    /// Whether a client that knows no later revision needs a bookmark, to remain able to resume.
+    pub(crate) fn is_far_behind(&self, revision: Revision) -> bool {
+        self.history.is_far_behind(&self.resource, revision)
+    }
+
     pub(crate) fn initial<'a>(
         &'a self,
         snapshot: &'a Snapshot,
@@ -183,13 +203,10 @@ impl WatchReader {
         .await;
     }
 
-    /// The next events to send, or `None` if there was no notification.
-    pub(crate) fn next_batch(
-        &self,
-        cursor: &mut Revision,
-    ) -> Result<Option<Vec<WatchEvent>>, Status> {
+    /// The next events to send. There are none if there was no notification.
+    pub(crate) fn next_batch(&self, cursor: &mut Revision) -> Result<Batch, Status> {
         let Some(after) = self.notifications.take() else {
-            return Ok(None);
+            return Ok(Batch::default());
         };
         // The cursor of a watch without relevant events may be older than the ring.
         *cursor = (*cursor).max(after);
@@ -200,15 +217,15 @@ impl WatchReader {
         if let Some(last) = events.last() {
             *cursor = last.revision;
         }
-        if events.len() == limits::WATCH_BATCH {
+        let has_more = events.len() == limits::WATCH_BATCH;
+        if has_more {
             self.notifications.notify(*cursor);
         }
-        Ok(Some(
-            events
-                .iter()
-                .filter_map(|event| self.translate(event))
-                .collect(),
-        ))
+        let events = events.iter().filter_map(|event| self.translate(event));
+        Ok(Batch {
+            events: events.collect(),
+            has_more,
+        })
     }
 
     /// Advances the cursor of a watch that has no unread events.

@@ -26,6 +26,7 @@ mod service_account_tokens;
 mod services;
 mod update_verb;
 mod versions;
+mod watch_history;
 mod watch_verb;
 mod zero_values;
 

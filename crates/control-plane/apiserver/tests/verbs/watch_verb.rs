@@ -6,7 +6,6 @@ use futures::StreamExt;
 use kontiki_apiserver::PatchType::Merge;
 use kontiki_apiserver::testing::{self, admin, collection, create, object, pod};
 use kontiki_apiserver::{ApiServer, WatchEvent, WatchOptions, WatchStream};
-use kontiki_base::limits::RING_BYTES;
 use kontiki_base::resources::CONFIG_MAPS;
 use kontiki_base::status::{Reason, Status};
 use kontiki_state::Command;
@@ -193,7 +192,9 @@ async fn busy_watch_times_out() {
 #[tokio::test]
 async fn idle_watch_survives_ring_overflow() {
     const SIZE: usize = 900 * 1024;
+    const BUDGET: usize = 4 << 20;
     let server = testing::server().await;
+    server.store().set_event_budget(BUDGET);
     let start = server.store().revision();
     let quiet = object("configmaps", "default", "quiet");
     let options = from(&start.to_string());
@@ -203,7 +204,7 @@ async fn idle_watch_survives_ring_overflow() {
     let busy = object("configmaps", "default", "busy");
     let name = json!({"metadata": {"name": "busy"}});
     create(&server, "configmaps", "default", name).await;
-    for n in 0..=RING_BYTES / SIZE {
+    for n in 0..BUDGET / SIZE + 3 {
         let content = json!({"data": {"x": "x".repeat(SIZE + n)}});
         merge(&server, &busy, content).await;
     }

@@ -11,14 +11,16 @@ use futures::StreamExt as _;
 use kontiki_apiserver::watch::feed::{Feed, Start};
 use kontiki_apiserver::watch::relay::Replicas;
 use kontiki_base::backoff::Backoff;
+use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::limits::GATEWAY_RINGS;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::status::{Reason, Status};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{History as _, RemoteHistory};
+use kontiki_state::{History as _, RemoteHistories, RemoteHistory, Revision, TRIM_INTERVAL};
 use tokio::sync::OnceCell;
+use tokio::time::MissedTickBehavior;
 
 /// How long a watch waits for the feed of a new ring to open. After that, a replica serves the watch.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,12 +37,21 @@ type RingKey = (String, String, String);
 
 pub struct Rings {
     replicas: Arc<dyn Replicas>,
+    histories: RemoteHistories,
+    clock: SharedClock,
     slots: Mutex<HashMap<RingKey, Arc<OnceCell<Arc<Ring>>>>>,
 }
 
 pub struct Ring {
     pub relay: RemoteHistory,
     _gauge: GaugeGuard,
+}
+
+impl Ring {
+    /// Whether the ring can serve a watch from this revision.
+    pub fn can_resume(&self, kind: &Kind, from: Revision) -> bool {
+        self.relay.events_since(kind.resource(), from, 0).is_ok()
+    }
 }
 
 /// Keeps the `gateway_rings` gauge up to date.
@@ -60,9 +71,11 @@ impl Drop for GaugeGuard {
 }
 
 impl Rings {
-    pub fn new(replicas: Arc<dyn Replicas>) -> Self {
+    pub fn new(replicas: Arc<dyn Replicas>, history_bytes: usize) -> Self {
         Self {
             replicas,
+            histories: RemoteHistories::new(history_bytes),
+            clock: SystemClock::shared(),
             slots: Mutex::default(),
         }
     }
@@ -102,7 +115,7 @@ impl Rings {
         .await
         .map_err(timed_out)??;
         let ring = Arc::new(Ring {
-            relay: RemoteHistory::starting_at(feed.start_revision),
+            relay: self.histories.open(feed.start_revision),
             _gauge: GaugeGuard::new(),
         });
         let filler = RingFiller {
@@ -171,6 +184,8 @@ impl RingFiller {
     /// Publishes the events of a feed until it ends or the ring becomes idle.
     async fn fill(&mut self, mut feed: Feed, backoff: &mut Backoff) -> Option<FeedEnd> {
         let mut idle_check = tokio::time::interval(IDLE_CHECK_INTERVAL);
+        let mut trim = tokio::time::interval(TRIM_INTERVAL);
+        trim.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             tokio::select! {
                 chunk = feed.chunks.next() => match chunk {
@@ -181,6 +196,7 @@ impl RingFiller {
                     Some(Err(status)) => return Some(classify(&status)),
                     None => return Some(FeedEnd::Interrupted),
                 },
+                _ = trim.tick() => self.ring.relay.trim(self.rings.clock.monotonic()),
                 _ = idle_check.tick() => {
                     if self.remove_if_idle() {
                         return Some(FeedEnd::Idle);

@@ -29,6 +29,8 @@ mod watches;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+/// The gateway's budget for events, which is much smaller than the replica's.
+const HISTORY_BYTES: usize = 1 << 20;
 
 /// Stands in for the replicas of a cluster.
 struct FakeReplicas {
@@ -127,7 +129,7 @@ impl Gateway {
     }
 
     fn with(replicas: Arc<FakeReplicas>) -> Self {
-        let router = router(replicas.clone());
+        let router = router(replicas.clone(), HISTORY_BYTES);
         Self { replicas, router }
     }
 

@@ -89,6 +89,7 @@ impl ApiServer {
             permit,
             reader,
             cursor,
+            hold,
             plan,
         } = started;
         let end = tokio::time::sleep(plan.timeout);
@@ -112,15 +113,17 @@ impl ApiServer {
                 return;
             }
             let mut feed = server.feed(&kind, Start::After(cursor)).await?;
-            let mut last_bookmark = Instant::now();
+            // The feed has its own hold.
+            drop(hold);
+            let (mut last_bookmark, mut marked) = (Instant::now(), cursor);
             while let Some(chunk) = feed.chunks.next().await {
                 let chunk = chunk?;
                 for event in chunk.events.iter().filter_map(|event| reader.translate(event)) {
                     METRICS.watch_events_total.inc();
                     yield event;
                 }
-                if plan.bookmarks && last_bookmark.elapsed() >= BOOKMARK_INTERVAL {
-                    last_bookmark = Instant::now();
+                if plan.bookmarks && (last_bookmark.elapsed() >= BOOKMARK_INTERVAL || reader.is_far_behind(marked)) {
+                    (last_bookmark, marked) = (Instant::now(), chunk.revision);
                     yield WatchEvent::Bookmark { revision: chunk.revision, initial_end: false };
                 }
             }

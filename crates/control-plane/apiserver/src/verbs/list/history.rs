@@ -2,39 +2,82 @@
 //! are reconstructed from the watch ring.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound;
 use std::sync::Arc;
 
 use kontiki_base::limits;
 use kontiki_base::resources::ResourceId;
-use kontiki_state::{Object, Revision, Snapshot, Store};
+use kontiki_state::{Hold, Object, Revision, Snapshot, Store};
 use parking_lot::Mutex;
 
-/// Maximum number of retained snapshots. Each one pins old versions of objects in memory.
-const SNAPSHOTS: usize = 64;
+/// Maximum number of retained views. Each one pins old versions of objects in memory.
+const VIEWS: usize = 64;
 
-/// Snapshots of lists that have further pages.
+/// The views of lists that are read in pages, least recently used first.
 #[derive(Debug, Default)]
-pub(crate) struct History(Mutex<VecDeque<(u64, Snapshot)>>);
+pub(crate) struct History(Mutex<VecDeque<Kept>>);
+
+#[derive(Debug)]
+struct Kept {
+    resource: ResourceId,
+    view: View,
+    used_unix_ms: u64,
+    /// Holds the events since the view for the watch that follows the list. `None` after the last page.
+    hold: Option<Hold>,
+}
+
+impl Kept {
+    fn is_of(&self, resource: &ResourceId, revision: Revision) -> bool {
+        self.view.revision == revision && self.resource == *resource
+    }
+}
 
 impl History {
-    /// Keeps a snapshot for as long as its continue tokens live.
-    pub(crate) fn keep(&self, snapshot: Snapshot, now_unix_ms: u64) {
+    /// Keeps a view, and the events since, for as long as its continue tokens live.
+    pub(crate) fn keep(&self, store: &Store, resource: &ResourceId, view: View, now_unix_ms: u64) {
+        let revision = view.revision;
+        let new = Kept {
+            resource: resource.clone(),
+            view,
+            used_unix_ms: now_unix_ms,
+            hold: Some(store.hold(resource, revision)),
+        };
         let mut kept = self.0.lock();
-        let ttl_ms = limits::CONTINUE_TTL.as_millis() as u64;
-        kept.retain(|(kept_ms, other)| {
-            now_unix_ms.saturating_sub(*kept_ms) < ttl_ms && other.revision() != snapshot.revision()
-        });
-        if kept.len() >= SNAPSHOTS {
-            kept.pop_front();
+        let mut replaced = kept.iter().position(|it| it.is_of(resource, revision));
+        if replaced.is_none() && kept.len() >= VIEWS {
+            // Finished lists make room first.
+            replaced = Some(kept.iter().position(|it| it.hold.is_none()).unwrap_or(0));
         }
-        kept.push_back((now_unix_ms, snapshot));
+        let replaced = replaced.and_then(|idx| kept.remove(idx));
+        kept.push_back(new);
+        // Freeing a snapshot takes time, so release the lock first.
+        drop(kept);
+        drop(replaced);
     }
 
-    pub(crate) fn find(&self, revision: Revision) -> Option<Snapshot> {
+    /// Notes that a list has reached its last page. Its view stays, for a repeated request or another list of that revision.
+    pub(crate) fn finish(&self, resource: &ResourceId, revision: Revision) {
+        let mut kept = self.0.lock();
+        if let Some(found) = kept.iter_mut().find(|it| it.is_of(resource, revision)) {
+            found.hold = None;
+        }
+    }
+
+    pub(crate) fn find(&self, resource: &ResourceId, revision: Revision) -> Option<View> {
         let kept = self.0.lock();
-        kept.iter()
-            .find(|(_, kept)| kept.revision() == revision)
-            .map(|(_, kept)| kept.clone())
+        let found = kept.iter().find(|it| it.is_of(resource, revision));
+        found.map(|it| it.view.clone())
+    }
+
+    /// Drops the views whose continue tokens have expired.
+    pub(crate) fn expire(&self, now_unix_ms: u64) {
+        let ttl_ms = limits::CONTINUE_TTL.as_millis() as u64;
+        let is_live = |it: &Kept| now_unix_ms.saturating_sub(it.used_unix_ms) < ttl_ms;
+        let mut kept = self.0.lock();
+        let (live, expired): (VecDeque<_>, VecDeque<_>) = kept.drain(..).partition(is_live);
+        *kept = live;
+        drop(kept);
+        drop(expired);
     }
 }
 
@@ -46,7 +89,7 @@ pub(crate) struct View {
     snapshot: Snapshot,
     revision: Revision,
     /// The state at `revision` of each object that changed since; `None` if it did not exist.
-    reverted: BTreeMap<ObjectKey, Option<Arc<Object>>>,
+    reverted: Arc<BTreeMap<ObjectKey, Option<Arc<Object>>>>,
 }
 
 impl View {
@@ -54,7 +97,7 @@ impl View {
         Self {
             revision: snapshot.revision(),
             snapshot,
-            reverted: BTreeMap::new(),
+            reverted: Arc::default(),
         }
     }
 
@@ -68,33 +111,33 @@ impl View {
         if snapshot.revision() == revision {
             return Some(Self::now(snapshot));
         }
-        let events = store.events_since(resource, revision, usize::MAX).ok()?;
-        let mut reverted = BTreeMap::new();
-        // Only the first event of an object after `revision` has its state at that revision.
-        for event in events
-            .iter()
-            .filter(|event| event.revision <= snapshot.revision())
-        {
-            let key = &event.object.key;
-            let object_key = (Arc::clone(&key.namespace), Arc::clone(&key.name));
-            reverted
-                .entry(object_key)
-                .or_insert_with(|| event.previous.clone());
+        let (mut reverted, mut cursor) = (BTreeMap::new(), revision);
+        while cursor < snapshot.revision() {
+            // In batches, because reading events delays applying.
+            let events = store.events_since(resource, cursor, limits::WATCH_BATCH);
+            let events = events.ok()?;
+            cursor = events.last().map_or(Revision::MAX, |last| last.revision);
+            // Only the first event of an object after `revision` has its state at that revision.
+            for event in events
+                .iter()
+                .filter(|event| event.revision <= snapshot.revision())
+            {
+                let key = &event.object.key;
+                let object_key = (Arc::clone(&key.namespace), Arc::clone(&key.name));
+                reverted
+                    .entry(object_key)
+                    .or_insert_with(|| event.previous.clone());
+            }
         }
         Some(Self {
             snapshot,
             revision,
-            reverted,
+            reverted: Arc::new(reverted),
         })
     }
 
     pub(crate) fn revision(&self) -> Revision {
         self.revision
-    }
-
-    /// The underlying snapshot.
-    pub(crate) fn base(&self) -> &Snapshot {
-        &self.snapshot
     }
 
     pub(crate) fn count(&self, resource: &ResourceId) -> u64 {
@@ -138,13 +181,17 @@ impl View {
             .list(resource, namespace, after)
             .filter(|object| !self.is_reverted(object))
             .peekable();
+        // No object has an empty name, so the start of a namespace can be excluded like `after`.
+        let start: Bound<ObjectKey> = match after.max(namespace.map(|ns| (ns, ""))) {
+            Some((ns, name)) if !self.reverted.is_empty() => {
+                Bound::Excluded((ns.into(), name.into()))
+            }
+            _ => Bound::Unbounded,
+        };
         let mut past = self
             .reverted
-            .iter()
-            .filter(move |((ns, name), _)| {
-                namespace.is_none_or(|requested| **ns == *requested)
-                    && after.is_none_or(|after| (&**ns, &**name) > after)
-            })
+            .range((start, Bound::Unbounded))
+            .take_while(move |((ns, _), _)| namespace.is_none_or(|requested| **ns == *requested))
             .filter_map(|(_, object)| object.clone())
             .peekable();
         std::iter::from_fn(move || {

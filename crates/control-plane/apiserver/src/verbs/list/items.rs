@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::vec;
 
 use kontiki_base::resources::ResourceId;
-use kontiki_state::Object;
+use kontiki_state::{Hold, Object};
 
 use crate::verbs::list::history::View;
 
@@ -18,6 +18,7 @@ const BATCH: usize = 256;
 pub struct Items {
     loaded: OnceLock<Vec<Arc<Object>>>,
     rest: Option<Arc<Remainder>>,
+    hold: Option<Arc<Hold>>,
 }
 
 /// The objects of a resource in a view, starting after a given key.
@@ -35,6 +36,7 @@ pub struct LazyItems {
     batch: vec::IntoIter<Arc<Object>>,
     rest: Option<Arc<Remainder>>,
     last: Option<Arc<Object>>,
+    _hold: Option<Arc<Hold>>,
 }
 
 impl Items {
@@ -42,7 +44,13 @@ impl Items {
         Self {
             loaded: OnceLock::new(),
             rest: Some(Arc::new(rest)),
+            hold: None,
         }
+    }
+
+    /// Keeps a hold for as long as the objects are being read.
+    pub(crate) fn attach(&mut self, hold: Hold) {
+        self.hold = Some(Arc::new(hold));
     }
 
     /// Iterates over the objects, reading them on demand.
@@ -55,6 +63,7 @@ impl Items {
             batch: batch.into_iter(),
             rest,
             last: None,
+            _hold: self.hold.clone(),
         }
     }
 }
@@ -64,6 +73,7 @@ impl From<Vec<Arc<Object>>> for Items {
         Self {
             loaded: objects.into(),
             rest: None,
+            hold: None,
         }
     }
 }

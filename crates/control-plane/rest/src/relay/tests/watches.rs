@@ -142,6 +142,28 @@ async fn watch_resumes_from_a_revision_older_than_its_ring() {
 }
 
 #[tokio::test]
+async fn replica_serves_a_watch_whose_events_the_gateway_has_dropped() {
+    const SIZE: usize = 64 << 10;
+    let gateway = Gateway::new().await;
+    let (api, path) = (&gateway.replicas.api, "/api/v1/secrets?watch=1");
+    let from = api.store().revision();
+    let mut current = Watch::open(&gateway, path, "*/*").await;
+    let names: Vec<_> = (0..2 * HISTORY_BYTES / SIZE)
+        .map(|n| format!("s{n}"))
+        .collect();
+    for name in &names {
+        let secret = json!({"metadata": {"name": name}, "data": {"x": "eHh4".repeat(SIZE / 4)}});
+        testing::create(api, "secrets", "default", secret).await;
+        assert_eq!(current.next_type_and_name().await, event_of("ADDED", name));
+    }
+    let path = format!("{path}&resourceVersion={from}");
+    let mut late = Watch::open(&gateway, &path, "*/*").await;
+    for name in &names {
+        assert_eq!(late.next_type_and_name().await, event_of("ADDED", name));
+    }
+}
+
+#[tokio::test]
 async fn watches_survive_replica_failures() {
     let gateway = Gateway::new().await;
     let mut watch = Watch::open(&gateway, "/api/v1/pods?watch=1", "*/*").await;

@@ -1,0 +1,13 @@
+//! Lets the recent events for watches expire. The state machine has no clock, so each replica trims its own.
+
+use kontiki_apiserver::ApiServer;
+use kontiki_state::TRIM_INTERVAL;
+use tokio::time::sleep;
+
+/// Runs until it is aborted.
+pub(crate) async fn trim(api: ApiServer) {
+    loop {
+        api.trim_watch_history();
+        sleep(TRIM_INTERVAL).await;
+    }
+}
