@@ -26,10 +26,6 @@ pub const LANE_BYTES: usize = 64 * MIB;
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest wait for a linearizable read.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// Bytes of watch events kept per resource.
-pub const RING_BYTES: usize = 8 * MIB;
-/// Events kept per resource.
-pub const RING_EVENTS: usize = 16 * KIB;
 /// Resources with recent events for watches. If there are more, the ones without recent changes lose theirs.
 pub const RINGS: usize = 1024;
 /// Watches open on one replica.
@@ -125,5 +121,4 @@ const _: () = assert!(GATEWAY_STREAM_BYTES < RPC_MESSAGE_BYTES);
 const _: () = assert!(TUNNEL_CHUNK_BYTES < TUNNEL_FRAME_BYTES as usize);
 const _: () = assert!(BINDINGS_PER_PROPOSAL <= PROPOSAL_OPS);
 const _: () = assert!(PROPOSAL_BYTES <= LANE_BYTES);
-const _: () = assert!(OBJECT_BYTES < RING_BYTES);
 const _: () = assert!(REQUEST_BYTES < AUDIT_OBJECT_BYTES && AUDIT_OBJECT_BYTES < AUDIT_QUEUE_BYTES);

@@ -275,6 +275,7 @@ catalog! {
     gateway_forwarded_total counter "Requests that this gateway forwarded to a replica.",
     gateway_unreachable_total counter "Times that this gateway switched away from an unreachable replica.",
     gateway_rings gauge "Kinds whose events this gateway caches for its watchers.",
+    watch_history_bytes gauge "Memory of the recent events that are kept for watches.",
     watch_events_total counter "Watch events sent.",
     proposals_total counter "Proposals committed for this replica's clients.",
     proposals_refused_total counter "Proposals rejected because a lane was full.",

@@ -23,5 +23,7 @@ impl ApiServer {
     pub fn trim_watch_history(&self) {
         self.0.history.expire(self.now_unix_ms());
         self.store().trim_events(self.options().clock.monotonic());
+        let size_bytes = self.store().event_bytes();
+        METRICS.watch_history_bytes.set(size_bytes as u64);
     }
 }

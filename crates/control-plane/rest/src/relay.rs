@@ -140,6 +140,8 @@ async fn watch(
 async fn metrics(relay: &Relay, request: Request) -> Result<Response, Status> {
     let mut response = forward::forward_request(&*relay.replicas, request, false).await?;
     if response.status() == StatusCode::OK {
+        let size_bytes = relay.rings.size_bytes();
+        METRICS.watch_history_bytes.set(size_bytes as u64);
         response = respond::with_body(
             StatusCode::OK,
             "text/plain; version=0.0.4; charset=utf-8",

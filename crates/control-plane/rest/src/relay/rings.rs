@@ -80,6 +80,11 @@ impl Rings {
         }
     }
 
+    /// The memory that the events of all rings keep in use.
+    pub fn size_bytes(&self) -> usize {
+        self.histories.size_bytes()
+    }
+
     /// Returns the ring of a kind, and creates it if needed. `None` if there are too many rings or no replica provides a feed.
     pub async fn get_or_open(self: &Arc<Self>, kind: &Kind) -> Option<Arc<Ring>> {
         let key = ring_key(kind);
