@@ -1,6 +1,6 @@
 //! Watches resources of the store for changes. Objects that already exist are read by a `Sweep`.
 //!
-//! Events move into the feed's own backlog as soon as they are applied. The store's rings cover less than a second of a busy
+//! Events move into the feed's own backlog as soon as they are applied. A burst can overflow the store's rings on a busy
 //! cluster, and a single step of a controller may take longer. Only a reader that is behind by the whole backlog has to
 //! start over. That must be rare: going through a million objects takes so long that the reader falls behind again.
 

@@ -37,6 +37,8 @@ const RESERVE_EVENTS: usize = 4096;
 const RESERVE_BYTES: usize = 4 << 20;
 /// The most events that one trim takes from a ring, which limits how long it holds the lock.
 const TRIM_EVENTS: usize = 1 << 14;
+/// By this age, controllers have usually read an event, so its objects need not stay decoded.
+const DECODED_AGE: Duration = Duration::from_secs(5);
 /// A smaller ring is not expected to lose events to the budget, which takes from the largest.
 const LARGE_RING_BYTES: usize = 1 << 20;
 /// The memory of an event without its objects: its entry, and its allocation with the reference counts.
@@ -58,6 +60,18 @@ pub struct Event {
     pub object: Arc<Object>,
     /// The previous state of the object. Watches need it to notice when an object enters or leaves their selection.
     pub previous: Option<Arc<Object>>,
+}
+
+impl Event {
+    /// Drops the typed values of the objects that are no longer stored. They can take many times the memory of a delta.
+    pub(crate) fn drop_decoded(&self) {
+        if let Some(previous) = &self.previous {
+            previous.drop_decoded();
+        }
+        if self.kind == EventKind::Deleted {
+            self.object.drop_decoded();
+        }
+    }
 }
 
 /// Events after the requested revision have been deleted.
@@ -86,6 +100,8 @@ pub(crate) struct Ring {
     floor: Revision,
     /// The times of past trims, each with the newest revision at that time. They tell the age of events.
     marks: VecDeque<(Duration, Revision)>,
+    /// `collect_read` has passed the events up to this revision.
+    collected: Revision,
 }
 
 impl Ring {
@@ -189,6 +205,17 @@ impl Ring {
         self.marks.drain(..n_unused);
         if self.entries.capacity() > 4 * self.entries.len().max(RESERVE_EVENTS) {
             self.entries.shrink_to(2 * self.entries.len());
+        }
+    }
+
+    /// Adds the events that have reached `DECODED_AGE` since the last call to `read`.
+    fn collect_read(&mut self, now: Duration, read: &mut Vec<Arc<Event>>) {
+        let start = self.index_after(self.collected);
+        let end = self.index_after(self.aged(now, DECODED_AGE));
+        let entries = self.entries.range(start.min(end)..end);
+        for entry in entries.take(TRIM_EVENTS) {
+            self.collected = entry.revision;
+            read.push(Arc::clone(&entry.event));
         }
     }
 

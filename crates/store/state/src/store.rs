@@ -129,9 +129,13 @@ impl Store {
     /// Removes the events that have expired. Call it every `TRIM_INTERVAL`, with the time of a monotonic clock.
     pub fn trim_events(&self, now: Duration) {
         let (held, objects) = (self.0.holds.lowest(now), self.snapshot());
-        let removed = self.0.state.write().rings.trim(now, &objects, &held);
-        // Freeing the events takes time, so do it after releasing the lock.
+        let mut state = self.0.state.write();
+        let removed = state.rings.trim(now, &objects, &held);
+        let read = state.rings.collect_read(now);
+        drop(state);
+        // Freeing memory takes time, so do it after releasing the lock.
         drop(removed);
+        read.iter().for_each(|event| event.drop_decoded());
     }
 
     /// Calls `waker` after each apply that touches `interest`, until the subscription is dropped.

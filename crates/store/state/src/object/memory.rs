@@ -31,12 +31,21 @@ impl Object {
         size_of::<Self>() + COUNTS_BYTES + lists + strings + self.content.delta_bytes().unwrap_or(0)
     }
 
-    /// An allowance for typed values. Those of namespaced objects have a limit of their own.
+    /// An allowance for typed values. Those of namespaced objects are dropped instead (`drop_decoded`).
     pub(crate) fn decoded_bytes(&self) -> usize {
         if self.key.namespace.is_empty() {
             DECODED_FACTOR * self.size_bytes()
         } else {
             0
+        }
+    }
+
+    /// Drops the typed values for which there is no allowance. They are decoded again if needed.
+    pub(crate) fn drop_decoded(&self) {
+        if let Some(typed) = self.typed.get()
+            && !self.key.namespace.is_empty()
+        {
+            typed.clear();
         }
     }
 

@@ -51,9 +51,13 @@ impl TypedValues {
             .flatten();
         drop(cached);
         if let Some(oldest) = oldest.and_then(|oldest| oldest.upgrade()) {
-            let values = std::mem::take(&mut *oldest.0.write());
-            drop(values);
+            oldest.clear();
         }
+    }
+
+    pub(super) fn clear(&self) {
+        let values = std::mem::take(&mut *self.0.write());
+        drop(values);
     }
 }
 

@@ -119,6 +119,15 @@ impl Rings {
         removed
     }
 
+    /// Returns the events whose objects need not stay decoded, each of them once.
+    pub(crate) fn collect_read(&mut self, now: Duration) -> Vec<Arc<Event>> {
+        let mut read = Vec::new();
+        for ring in self.rings.values_mut() {
+            ring.collect_read(now, &mut read);
+        }
+        read
+    }
+
     fn count_bytes(&self) -> usize {
         self.rings.values().map(Ring::size_bytes).sum()
     }

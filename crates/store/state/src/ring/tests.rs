@@ -89,6 +89,21 @@ fn events_count_only_the_memory_that_they_keep_in_use() {
 }
 
 #[test]
+fn events_do_not_keep_replaced_objects_decoded() {
+    let store = Store::default();
+    write(&store, PODS, 100);
+    for now in [Duration::ZERO, 2 * DECODED_AGE] {
+        let stored = store.snapshot().find(PODS, "rings", "one").unwrap();
+        let decoded = stored.project(|it| Ok::<_, ()>(it.size_bytes())).unwrap();
+        write(&store, PODS, 100);
+        store.trim_events(now);
+        store.trim_events(now + DECODED_AGE);
+        assert_eq!(Arc::strong_count(&decoded), 1);
+    }
+    assert_eq!(floor(&store, PODS), 0);
+}
+
+#[test]
 fn flood_of_one_resource_leaves_the_events_of_others() {
     let store = Store::default();
     store.set_event_budget(8 * MIB);
