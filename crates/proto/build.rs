@@ -14,6 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "cluster/v1/replicas",
         "cluster/v1/revocation",
         "cluster/v1/upgrade",
+        "node/v1/feed",
         "node/v1/node",
         "raft/v1/raft",
     ]

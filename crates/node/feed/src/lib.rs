@@ -1,0 +1,38 @@
+//! The compact feed of Services, EndpointSlices, Nodes and NetworkPolicies to nodes (`feed.proto`): how an agent asks for it,
+//! and how it reads it. [`Mirror`] turns it back into objects; [`Tracker`] only follows its progress, for simulated nodes.
+//!
+//! Not here: I/O, and the sender's side, which is in `kontiki-dispatcher`.
+
+mod mirror;
+mod offer;
+pub mod patch;
+mod tracker;
+
+use std::net::IpAddr;
+
+pub use kontiki_proto::node::FeedPosition;
+pub use mirror::Mirror;
+pub use offer::{Offer, offer};
+pub use tracker::Tracker;
+
+/// The resource of an `AssignmentChange` that carries a `FeedUpdate`.
+pub const UPDATE_RESOURCE: &str = "feed";
+/// The resource of an `AssignmentChange` that carries a `FeedPatch` for the NetworkPolicy that it names.
+pub const PATCH_RESOURCE: &str = "patches.feed";
+/// The label that links an EndpointSlice to its Service.
+pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
+
+/// The feed cannot be followed any further. The receiver has to open a new session.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("failed to decode a message of the feed: {0}")]
+    Malformed(#[from] prost::DecodeError),
+    #[error("a change of {namespace}/{name} does not fit what was received before")]
+    Mismatch { namespace: String, name: String },
+}
+
+fn address(bytes: &[u8]) -> Option<IpAddr> {
+    let ipv4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    ipv4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
+}

@@ -1,0 +1,155 @@
+//! Follows the feed without keeping its content, so that one process can simulate thousands of nodes.
+
+use std::net::IpAddr;
+
+use bytes::Bytes;
+use kontiki_proto::node::{Assignment, FeedPosition};
+use prost::Message;
+
+use crate::{Error, UPDATE_RESOURCE, address};
+
+/// The progress of one node. Keep it from one session to the next.
+#[derive(Debug, Default)]
+pub struct Tracker {
+    position: Option<FeedPosition>,
+    n_resets: u64,
+}
+
+/// The fields of a `FeedUpdate` that tell its progress. The decoder skips all others.
+#[derive(Message)]
+struct Progress {
+    #[prost(bool, tag = "1")]
+    reset: bool,
+    #[prost(message, optional, tag = "5")]
+    position: Option<FeedPosition>,
+}
+
+/// The fields of a `FeedUpdate` that tell which addresses are ready.
+#[derive(Message)]
+struct Readiness {
+    #[prost(message, repeated, tag = "4")]
+    slices: Vec<SliceReadiness>,
+}
+
+#[derive(Message)]
+struct SliceReadiness {
+    #[prost(message, repeated, tag = "5")]
+    endpoints: Vec<EndpointReadiness>,
+}
+
+#[derive(Message)]
+struct EndpointReadiness {
+    #[prost(bytes = "bytes", tag = "1")]
+    address: Bytes,
+    #[prost(bool, tag = "4")]
+    ready: bool,
+}
+
+impl Tracker {
+    /// Notes the progress in a message. Call it for each one, including the parts of a complete assignment.
+    pub fn observe(&mut self, assignment: &Assignment) -> Result<(), Error> {
+        for update in updates(assignment) {
+            let progress = Progress::decode(update)?;
+            if progress.reset {
+                self.position = None;
+                self.n_resets += 1;
+            }
+            self.position = progress.position.or(self.position);
+        }
+        Ok(())
+    }
+
+    /// Where the next session can resume.
+    pub fn position(&self) -> Option<FeedPosition> {
+        self.position
+    }
+
+    /// How often a server has begun to send everything, including the first time.
+    pub fn n_resets(&self) -> u64 {
+        self.n_resets
+    }
+
+    /// Calls `found` for each ready endpoint in a message. An address can come again although it has not changed.
+    pub fn ready_addresses(
+        assignment: &Assignment,
+        mut found: impl FnMut(IpAddr),
+    ) -> Result<(), Error> {
+        for update in updates(assignment) {
+            let slices = Readiness::decode(update)?.slices;
+            slices
+                .iter()
+                .flat_map(|slice| &slice.endpoints)
+                .filter(|endpoint| endpoint.ready)
+                .filter_map(|endpoint| address(&endpoint.address))
+                .for_each(&mut found);
+        }
+        Ok(())
+    }
+}
+
+fn updates(assignment: &Assignment) -> impl Iterator<Item = Bytes> {
+    assignment
+        .changes
+        .iter()
+        .filter(|change| change.resource == UPDATE_RESOURCE)
+        .map(|change| change.object_json.clone())
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_proto::node::{AssignmentChange, FeedEndpoint, FeedSlice, FeedUpdate};
+
+    use super::*;
+
+    fn assignment(update: &FeedUpdate) -> Assignment {
+        let change = AssignmentChange {
+            resource: UPDATE_RESOURCE.to_owned(),
+            object_json: update.encode_to_vec().into(),
+            ..AssignmentChange::default()
+        };
+        Assignment {
+            changes: vec![change],
+            ..Assignment::default()
+        }
+    }
+
+    #[test]
+    fn position_lasts_until_a_reset() {
+        let at = Some(FeedPosition {
+            epoch: 1,
+            revision: 9,
+        });
+        let mut tracker = Tracker::default();
+        for (reset, position, expected) in [(true, at, at), (false, None, at), (true, None, None)] {
+            let update = FeedUpdate {
+                reset,
+                position,
+                ..FeedUpdate::default()
+            };
+            tracker.observe(&assignment(&update)).unwrap();
+            assert_eq!(tracker.position(), expected);
+        }
+        assert_eq!(tracker.n_resets(), 2);
+    }
+
+    #[test]
+    fn only_ready_addresses_are_reported() {
+        let endpoint = |last: u8, ready| FeedEndpoint {
+            address: vec![10, 0, 0, last].into(),
+            ready,
+            serving: true,
+            ..FeedEndpoint::default()
+        };
+        let slice = FeedSlice {
+            endpoints: vec![endpoint(1, false), endpoint(2, true)],
+            ..FeedSlice::default()
+        };
+        let update = FeedUpdate {
+            slices: vec![slice],
+            ..FeedUpdate::default()
+        };
+        let mut found = Vec::new();
+        Tracker::ready_addresses(&assignment(&update), |ip| found.push(ip)).unwrap();
+        assert_eq!(found, [IpAddr::from([10, 0, 0, 2])]);
+    }
+}
