@@ -5,10 +5,11 @@ pub(crate) mod feed;
 pub(crate) mod ingress;
 pub(crate) mod network_policies;
 pub(crate) mod old_agents;
+pub(crate) mod patches;
 mod probed;
 pub(crate) mod references;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -19,15 +20,21 @@ use kontiki_apimachinery::volumes::{claim_volume_name, is_reserved_for};
 use kontiki_base::resources::{
     NAMESPACES, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, PODS, ResourceId, SECRETS,
 };
-use kontiki_proto::node::{Assignment, AssignmentChange};
+use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Interest, Key, Object, Revision, Snapshot, Store, Subscription, Waker};
+use prost::Message as _;
 use serde_json::json;
 use tokio::sync::Notify;
 
 use crate::assignment::references::{ReferenceCache, References};
 
-/// The size limit of one assignment message, well below gRPC's.
-pub(crate) const MESSAGE_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 2;
+/// The size of the parts of a complete assignment and of the feed. The transport's buffer keeps the size of the largest message
+/// for as long as a session lasts.
+pub(crate) const PART_BYTES: usize = 4 << 10;
+/// The size beyond which the pods of a difference go into further messages.
+const POD_MESSAGE_BYTES: usize = 16 << 10;
+/// The size limit for other changes, well below gRPC's. Routes and policies that replace each other should arrive together.
+const MESSAGE_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 2;
 
 /// A store waker that notifies `changed`.
 pub(crate) fn waker(changed: &Arc<Notify>) -> Waker {
@@ -46,35 +53,46 @@ pub(crate) fn subscribe_all<const N: usize>(
     (changed, subscriptions)
 }
 
-/// The pods of a node, the objects that they refer to, and their namespaces.
+/// What a node needs for its pods.
+pub(crate) struct NodeObjects {
+    pods: Vec<Arc<Object>>,
+    /// The pods, the objects that they refer to, their namespaces, and the node's volumes.
+    objects: BTreeMap<Key, Arc<Object>>,
+    /// The keys of all objects that the pods refer to, including those that do not exist yet.
+    pub(crate) referenced: BTreeSet<Key>,
+}
+
 pub(crate) fn node_objects(
     snapshot: &Snapshot,
     node: &str,
     cache: &mut ReferenceCache,
-) -> BTreeMap<Key, Arc<Object>> {
-    let mut desired = BTreeMap::new();
-    for pod in snapshot.by_field(PODS, "spec.nodeName", node) {
-        let namespace = Key::new(NAMESPACES, "", Arc::clone(&pod.key.namespace));
-        let references = cache.get(&pod);
-        for key in references.0.iter().chain([&namespace]) {
-            if let Some(object) = snapshot.get(key) {
-                desired.insert(key.clone(), object);
-            }
-        }
+) -> NodeObjects {
+    let pods = snapshot.by_field(PODS, "spec.nodeName", node);
+    let (mut objects, mut referenced) = (BTreeMap::new(), BTreeSet::new());
+    let (mut needed, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
+    for pod in &pods {
+        let references = cache.get(pod);
+        needed.extend(references.0.iter().cloned());
+        referenced.extend(claims(snapshot, &references).map(|(_, volume)| volume));
         for volume in bound_volumes(snapshot, &references) {
-            for key in secrets_of(&volume) {
-                desired.extend(snapshot.get(&key).map(|secret| (key, secret)));
-            }
-            desired.insert(volume.key.clone(), volume);
+            needed.extend(secrets_of(&volume));
+            objects.insert(volume.key.clone(), volume);
         }
-        desired.insert(pod.key.clone(), pod);
+        namespaces.insert(Key::new(NAMESPACES, "", Arc::clone(&pod.key.namespace)));
+        objects.insert(pod.key.clone(), Arc::clone(pod));
     }
-    cache.retain(|pod| desired.contains_key(pod));
+    cache.retain(|pod| objects.contains_key(pod));
+    let found = needed.iter().chain(&namespaces);
+    let found = found.filter_map(|key| snapshot.get(key));
     // Local volumes are included even if no pod uses them, because the agent deletes those that are not listed.
-    for volume in snapshot.by_field(PERSISTENT_VOLUMES, "spec.nodeName", node) {
-        desired.insert(volume.key.clone(), volume);
+    let volumes = snapshot.by_field(PERSISTENT_VOLUMES, "spec.nodeName", node);
+    objects.extend(found.chain(volumes).map(|it| (it.key.clone(), it)));
+    referenced.append(&mut needed);
+    NodeObjects {
+        pods,
+        objects,
+        referenced,
     }
-    desired
 }
 
 /// The referenced claims, each with the key of its volume.
@@ -117,24 +135,6 @@ fn secrets_of(volume: &Object) -> Vec<Key> {
         .collect()
 }
 
-/// The keys of all objects that the pods of a node refer to, including those that do not exist yet.
-pub(crate) fn referenced_keys(
-    snapshot: &Snapshot,
-    node: &str,
-    cache: &mut ReferenceCache,
-) -> BTreeSet<Key> {
-    let mut keys = BTreeSet::new();
-    for pod in snapshot.by_field(PODS, "spec.nodeName", node) {
-        let references = cache.get(&pod);
-        keys.extend(references.0.iter().cloned());
-        keys.extend(claims(snapshot, &references).map(|(_, volume)| volume));
-        for volume in bound_volumes(snapshot, &references) {
-            keys.extend(secrets_of(&volume));
-        }
-    }
-    keys
-}
-
 /// The labels and taints of a node as JSON. The agent admits pods against them.
 struct LabelsAndTaints(Bytes);
 
@@ -152,6 +152,8 @@ fn labels_and_taints(node: &Object) -> Bytes {
 #[derive(Default)]
 pub(crate) struct SentObjects {
     objects: BTreeMap<Key, Revision>,
+    /// The pods among them, in the order of the store's index.
+    pods: Vec<Arc<Object>>,
     labels_and_taints: Bytes,
 }
 
@@ -173,20 +175,59 @@ impl SentObjects {
         Some(change)
     }
 
-    /// Records `desired` as sent and returns the changes that lead to it, removals first.
+    /// Records `desired` as sent and returns the changes that lead to it: removals first, and pods after what they need.
     pub(crate) fn diff(
         &mut self,
-        desired: &BTreeMap<Key, Arc<Object>>,
+        desired: &NodeObjects,
         revision: Revision,
     ) -> Vec<AssignmentChange> {
-        let mut changes = removals(self.objects.keys(), desired, revision);
-        self.objects.retain(|key, _| desired.contains_key(key));
-        for (key, object) in desired {
-            if self.objects.insert(key.clone(), object.revision) != Some(object.revision) {
-                changes.push(change(object, object.json_without_managed_fields()));
-            }
-        }
+        let mut changes = removals(self.objects.keys(), &desired.objects, revision);
+        self.objects
+            .retain(|key, _| desired.objects.contains_key(key));
+        let objects = desired.objects.values();
+        let others = objects.filter(|object| object.key.resource != PODS);
+        changes.extend(others.chain(&desired.pods).filter_map(|it| self.record(it)));
+        self.pods.clone_from(&desired.pods);
         changes
+    }
+
+    /// The changes of the node's pods, without a look at what they refer to. Returns `None` and records nothing if a pod has come
+    /// or gone, or has other labels or references.
+    pub(crate) fn diff_pods_alone(
+        &mut self,
+        snapshot: &Snapshot,
+        node: &str,
+        cache: &mut ReferenceCache,
+    ) -> Option<Vec<AssignmentChange>> {
+        let pods = snapshot.by_field(PODS, "spec.nodeName", node);
+        if pods.len() != self.pods.len() {
+            return None;
+        }
+        let mut updated = Vec::new();
+        for (old, new) in self.pods.iter().zip(&pods) {
+            if old.key == new.key && old.revision == new.revision {
+                continue;
+            }
+            let is_alike = old.key == new.key
+                && old.created == new.created
+                && old.header.labels[..] == new.header.labels[..]
+                && Arc::ptr_eq(&cache.get(old), &cache.get(new));
+            if !is_alike {
+                return None;
+            }
+            updated.push(new);
+        }
+        let mut changes = Vec::from_iter(self.diff_node(snapshot, node));
+        changes.extend(updated.into_iter().filter_map(|pod| self.record(pod)));
+        self.pods = pods;
+        Some(changes)
+    }
+
+    /// Records an object as sent, and returns its change unless the agent has it already.
+    fn record(&mut self, object: &Object) -> Option<AssignmentChange> {
+        let sent = self.objects.insert(object.key.clone(), object.revision);
+        (sent != Some(object.revision))
+            .then(|| change(object, object.json_without_managed_fields()))
     }
 }
 
@@ -219,59 +260,44 @@ pub(crate) fn removal(key: &Key, uid: &str, revision: Revision) -> AssignmentCha
     }
 }
 
-/// Splits an assignment into messages of limited size. Only the first message of a complete assignment is marked as complete,
-/// and all except the last one are marked as continued.
-pub(crate) fn messages(
-    changes: Vec<AssignmentChange>,
-    complete: bool,
-    sequence: &mut u64,
-) -> Vec<Assignment> {
-    let mut messages = Vec::new();
-    let mut current = Assignment {
-        complete,
-        ..Assignment::default()
-    };
-    let mut size_bytes = 0;
-    for change in changes {
-        let change_bytes = change.object_json.len() + change.name.len() + 256;
-        if size_bytes + change_bytes > MESSAGE_BYTES && !current.changes.is_empty() {
-            messages.push(std::mem::take(&mut current));
-            size_bytes = 0;
-        }
-        size_bytes += change_bytes;
-        current.changes.push(change);
-    }
-    if current.complete || !current.changes.is_empty() {
-        messages.push(current);
-    }
-    let n_messages = messages.len();
-    for (idx, assignment) in messages.iter_mut().enumerate() {
-        *sequence += 1;
-        assignment.sequence = *sequence;
-        assignment.more = complete && idx + 1 < n_messages;
-    }
-    messages
+pub(crate) fn is_pod_update(change: &AssignmentChange) -> bool {
+    change.resource == PODS.as_str() && !change.object_json.is_empty()
+}
+
+/// Takes the changes for one message of a difference.
+pub(crate) fn take_message(changes: &mut VecDeque<AssignmentChange>) -> Vec<AssignmentChange> {
+    let mut n_bytes = 0;
+    let fitting = changes.iter().take_while(|change| {
+        let is_first = n_bytes == 0;
+        n_bytes += change.encoded_len();
+        let limit = if is_pod_update(change) {
+            POD_MESSAGE_BYTES
+        } else {
+            MESSAGE_BYTES
+        };
+        is_first || n_bytes <= limit
+    });
+    let n_changes = fitting.count();
+    changes.drain(..n_changes).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use kontiki_base::resources::SERVICES;
-
     use super::*;
 
     #[test]
-    fn large_assignments_are_split_and_numbered() {
-        let key = Key::new(SERVICES, "default", "web");
-        let mut big = removal(&key, "u", 1);
-        big.object_json = Bytes::from(vec![b' '; MESSAGE_BYTES / 2]);
-        let mut sequence = 4;
-        let sent = messages(vec![big; 3], true, &mut sequence);
-        let shape = |a: &Assignment| (a.sequence, a.complete, a.more, a.changes.len());
-        assert_eq!(sent.len(), 3);
-        assert_eq!(shape(&sent[0]), (5, true, true, 1));
-        assert_eq!(shape(&sent[1]), (6, false, true, 1));
-        assert_eq!(shape(&sent[2]), (7, false, false, 1));
-        assert_eq!(messages(vec![], true, &mut sequence).len(), 1);
-        assert!(messages(vec![], false, &mut sequence).is_empty());
+    fn differences_are_split_between_pods_unless_they_are_huge() {
+        let change = |resource: &ResourceId, n_bytes: usize| AssignmentChange {
+            object_json: vec![b' '; n_bytes].into(),
+            ..removal(&Key::new(resource, "default", "web"), "u", 1)
+        };
+        let mut changes = VecDeque::from([
+            change(SECRETS, MESSAGE_BYTES),
+            change(SECRETS, POD_MESSAGE_BYTES),
+            change(SECRETS, POD_MESSAGE_BYTES),
+        ]);
+        changes.extend(vec![change(PODS, POD_MESSAGE_BYTES / 3); 3]);
+        let sizes = [(); 5].map(|()| take_message(&mut changes).len());
+        assert_eq!(sizes, [1, 2, 2, 1, 0]);
     }
 }

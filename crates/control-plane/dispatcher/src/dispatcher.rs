@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use futures::{Stream, StreamExt as _};
 use kontiki_apiserver::{ApiServer, NodeLiveness};
 use kontiki_base::limits;
 use kontiki_base::task::{TaskKind, spawn};
@@ -13,8 +13,6 @@ use kontiki_proto::node::node_service_server::NodeServiceServer;
 use kontiki_proto::node::{SessionRequest, SessionResponse};
 use kontiki_registry::{Admission, AdmitAll};
 use kontiki_replication::{Peers, ReplicatedStore};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
 use crate::identity::Caller;
@@ -66,12 +64,11 @@ impl Dispatcher {
         incoming: Incoming,
         admission: Arc<dyn Admission>,
     ) -> SessionResponses {
-        let (outgoing, responses) = mpsc::channel(limits::SESSION_QUEUE);
+        let (outgoing, drained, responses) = session::responses::channel();
         let replica = Arc::clone(&self.replica);
-        let session = session::serve(replica, caller, admission, incoming, outgoing);
+        let session = session::serve(replica, caller, admission, incoming, outgoing, drained);
         spawn(TaskKind::Session, session);
-        let responses = ReceiverStream::new(responses);
-        responses.map_ok(|response| *response).boxed()
+        responses.boxed()
     }
 
     /// Redirects all agents to other replicas and refuses new ones.

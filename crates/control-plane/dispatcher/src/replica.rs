@@ -13,7 +13,9 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::assignment::feed::Feed;
+use crate::assignment::ingress::IngressRoutes;
 use crate::assignment::network_policies;
+use crate::assignment::patches::PatchCache;
 use crate::heartbeats::Heartbeats;
 use crate::session::queue::SessionAdmissionQueue;
 use crate::session::table::SessionTable;
@@ -58,6 +60,8 @@ pub(crate) struct ReplicaState {
     pub(crate) shedder: Mutex<EventShedder>,
     pub(crate) tunnels: Tunnels,
     pub(crate) feed: Feed,
+    pub(crate) routes: Arc<IngressRoutes>,
+    pub(crate) patches: PatchCache,
     pub(crate) policies: watch::Receiver<Arc<network_policies::PolicySet>>,
     pub(crate) stopping: watch::Sender<bool>,
 }
@@ -65,9 +69,13 @@ pub(crate) struct ReplicaState {
 impl ReplicaState {
     pub(crate) fn new(backend: impl ReplicatedStore + Peers, options: Options) -> Self {
         let backend = Arc::new(backend);
+        let store = backend.store();
+        let policies = network_policies::start(store.clone());
         Self {
-            feed: Feed::start(backend.store().clone()),
-            policies: network_policies::start(backend.store().clone()),
+            feed: Feed::start(store.clone(), &backend.history_id(), policies.clone()),
+            routes: IngressRoutes::start(store.clone()),
+            patches: PatchCache::default(),
+            policies,
             peers: backend.clone(),
             backend,
             options,

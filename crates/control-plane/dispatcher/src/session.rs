@@ -3,17 +3,19 @@
 //! ```text
 //! Hello ▸ queue ▸ read barrier ▸ register node ▸ Welcome ▸ complete assignment ▸ ┌ message in: heartbeat, statuses
 //!                                                                                │ store changed: differences out
-//!                                                                                │ feed: shared changes out
+//!                                                                                │ round of the feed: shared changes out
 //!                                                                                └ statuses committed: ack out
 //! ```
 //! The barrier makes the first assignment at least as new as anything the agent ever saw: a lagging replica can't
 //! give a node back a pod that was deleted meanwhile.
 
+mod assigner;
 pub(crate) mod machine;
 pub(crate) mod queue;
+pub(crate) mod responses;
 pub(crate) mod table;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,27 +25,21 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use kontiki_base::limits;
-use kontiki_base::metrics::METRICS;
-use kontiki_base::resources::{NODES, PERSISTENT_VOLUMES, PODS};
+use kontiki_base::resources::NODES;
 use kontiki_proto::node::session_request::Message as Request;
 use kontiki_proto::node::session_response::Message as Response;
 use kontiki_proto::node::{
-    AssignmentChange, HeartbeatPeriod, Hello, Redirect, SessionRequest, SessionResponse, StatusAck,
-    Welcome,
+    HeartbeatPeriod, Hello, Redirect, SessionRequest, SessionResponse, StatusAck, Welcome,
 };
 use kontiki_registry::Admission;
-use kontiki_state::{Interest, Key, Revision, Snapshot, Subscription};
-use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::Notify;
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Notify, broadcast, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 
-use crate::assignment::feed::Batch;
-use crate::assignment::references::ReferenceCache;
-use crate::assignment::{self, SentObjects, feed, ingress, network_policies, old_agents, waker};
 use crate::identity::Caller;
 use crate::replica::ReplicaState;
+use crate::session::assigner::Assigner;
 use crate::session::table::{Outgoing, Registration};
 use crate::status::node_object::{self, ReportedStatus};
 use crate::status::writer::NodeWriter;
@@ -55,6 +51,8 @@ pub(crate) type Incoming = BoxStream<'static, Result<SessionRequest, Status>>;
 const SILENT_PERIODS: u32 = 4;
 /// A session is closed if its agent leaves pending messages unread for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// Assignments are only made while fewer messages than this are queued for the agent.
+const ASSIGNMENT_WINDOW: usize = 8;
 
 /// Serves one session until it ends. An error is sent to the agent as the last item of the stream.
 pub(crate) async fn serve(
@@ -63,6 +61,7 @@ pub(crate) async fn serve(
     admission: Arc<dyn Admission>,
     mut incoming: Incoming,
     outgoing: Outgoing,
+    drained: Arc<Notify>,
 ) {
     let ended = async {
         let hello = receive_hello(&mut incoming).await?;
@@ -86,7 +85,7 @@ pub(crate) async fn serve(
             opened = opening => opened?,
             never = keep_alive => match never {},
         };
-        session.run(incoming, registration).await
+        session.run(incoming, registration, &drained).await
     };
     if let Err(status) = ended.await {
         tracing::info!(?caller, code = ?status.code(), reason = status.message(), "session ended");
@@ -124,28 +123,11 @@ struct Session {
     /// See `machine::describe`.
     machine: Option<String>,
     outgoing: Outgoing,
-    /// Messages that did not fit into `outgoing`. While there are any, only responses are added. Changes go out later as one
-    /// diff, so this holds at most one complete assignment.
+    /// Responses that did not fit into `outgoing`.
     unsent: VecDeque<Box<SessionResponse>>,
     /// When the agent last accepted a message, or `unsent` was last empty.
     last_progress: Instant,
-    changed: Arc<Notify>,
-    /// Subscriptions to the pods and volumes of the node.
-    _subscriptions: [Subscription; 2],
-    /// Subscriptions to the objects that the node's pods refer to, including missing ones.
-    watches: BTreeMap<Key, Subscription>,
-    references: ReferenceCache,
-    /// `None` for a node without a pod network.
-    shared: Option<broadcast::Receiver<Arc<Batch>>>,
-    sent: SentObjects,
-    is_old_agent: bool,
-    policies: watch::Receiver<Arc<network_policies::PolicySet>>,
-    sent_policies: network_policies::SentPolicies,
-    /// The revision up to which the shared objects have been sent.
-    shared_revision: Revision,
-    /// The revision up to which routes and certificates have been sent; `None` if the node serves no Ingresses.
-    ingress_revision: Option<Revision>,
-    sequence: u64,
+    assigner: Assigner,
     period_ms: u32,
     pending: PendingUpdates,
     commit: Option<Commit>,
@@ -178,19 +160,8 @@ impl Session {
             return Err(Status::resource_exhausted(message));
         };
         replica.record_heartbeat(&node);
-        let changed = Arc::new(Notify::new());
-        let store = replica.backend.store();
-        let subscriptions = [PODS, PERSISTENT_VOLUMES].map(|resource| {
-            let interest = Interest {
-                field: Some((Arc::from("spec.nodeName"), Arc::clone(&node))),
-                ..Interest::resource(resource)
-            };
-            store.subscribe(&interest, waker(&changed))
-        });
-        let may_serve = ingress::may_serve(&replica.snapshot(), &node);
         let mut session = Self {
-            shared: (!hello.without_network).then(|| replica.feed.subscribe()),
-            policies: replica.policies.clone(),
+            assigner: Assigner::new(Arc::clone(&replica), Arc::clone(&node), &hello),
             period_ms: replica.heartbeat_period_ms(),
             replica,
             node,
@@ -198,16 +169,6 @@ impl Session {
             outgoing,
             unsent: VecDeque::new(),
             last_progress: Instant::now(),
-            changed,
-            _subscriptions: subscriptions,
-            watches: BTreeMap::new(),
-            references: ReferenceCache::default(),
-            sent: SentObjects::default(),
-            is_old_agent: old_agents::is_old(&hello),
-            sent_policies: network_policies::SentPolicies::default(),
-            shared_revision: 0,
-            ingress_revision: (hello.serves_ingress && may_serve).then_some(0),
-            sequence: 0,
             pending: PendingUpdates::default(),
             commit: None,
             n_acked: 0,
@@ -216,7 +177,7 @@ impl Session {
             writer,
         };
         session.send_welcome()?;
-        session.send_complete()?;
+        session.send_assignments()?;
         tracing::info!(node = %session.node, agent = hello.agent_version, "session opened");
         Ok((session, registration))
     }
@@ -225,12 +186,13 @@ impl Session {
         &mut self,
         mut incoming: Incoming,
         mut registration: Registration,
+        drained: &Notify,
     ) -> Result<(), Status> {
         let mut stopping = self.replica.stopping.subscribe();
         let mut last_message = Instant::now();
         loop {
             let silence_limit = Duration::from_millis(u64::from(self.period_ms)) * SILENT_PERIODS;
-            let is_behind = !self.unsent.is_empty();
+            let is_behind = !self.unsent.is_empty() || self.assigner.has_more();
             // Shutdown comes first, then the agent's messages: a buffered heartbeat must not count as silence, however late this
             // task is polled. An agent that floods the session only delays its own assignments.
             tokio::select! {
@@ -251,10 +213,14 @@ impl Session {
                     None => return Ok(()),
                 },
                 outcome = commit_outcome(&mut self.commit) => self.acknowledge(outcome)?,
-                () = wait_for_capacity(&self.outgoing), if is_behind => self.flush()?,
-                () = self.changed.notified(), if !is_behind => self.send_node_changes()?,
-                Ok(()) = self.policies.changed(), if !is_behind => self.send_node_changes()?,
-                batch = next_shared(&mut self.shared), if !is_behind => self.handle_shared(batch)?,
+                trigger = self.assigner.triggered() => {
+                    self.assigner.handle(trigger);
+                    self.send_assignments()?;
+                }
+                () = drained.notified(), if is_behind => {
+                    self.flush()?;
+                    self.send_assignments()?;
+                }
                 () = sleep_until(self.last_progress + STALL_TIMEOUT), if is_behind => {
                     return Err(Status::resource_exhausted("the agent does not read its messages"));
                 }
@@ -349,84 +315,17 @@ impl Session {
         self.send(Response::Welcome(welcome))
     }
 
-    /// Sends the complete assignment, from one snapshot.
-    fn send_complete(&mut self) -> Result<(), Status> {
-        self.subscribe_to_references();
-        let snapshot = self.replica.snapshot();
-        self.sent = SentObjects::default();
-        self.sent_policies = network_policies::SentPolicies::default();
-        self.shared_revision = snapshot.revision();
-        let mut changes = self.diff_node_objects(&snapshot);
-        if self.shared.is_some() {
-            changes.extend(feed::complete(&snapshot));
-        }
-        if let Some(sent_revision) = &mut self.ingress_revision {
-            let (revision, routes) = self.replica.feed.routes.complete();
-            *sent_revision = revision;
-            changes.extend(routes);
-        }
-        self.send_changes(changes, true)
-    }
-
-    fn send_node_changes(&mut self) -> Result<(), Status> {
-        self.subscribe_to_references();
-        let changes = self.diff_node_objects(&self.replica.snapshot());
-        self.send_changes(changes, false)
-    }
-
-    /// The changes of the node's own objects. Policies, labels and taints come before the pods that they affect.
-    fn diff_node_objects(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
-        let resolved = Arc::clone(&self.policies.borrow_and_update());
-        let mut changes = self.sent_policies.diff(&resolved, snapshot, &self.node);
-        changes.extend(self.sent.diff_node(snapshot, &self.node));
-        let objects = assignment::node_objects(snapshot, &self.node, &mut self.references);
-        changes.extend(self.sent.diff(&objects, snapshot.revision()));
-        if self.is_old_agent {
-            old_agents::hold_back(&mut changes);
-        }
-        changes
-    }
-
-    fn handle_shared(&mut self, batch: Result<Arc<Batch>, RecvError>) -> Result<(), Status> {
-        match batch.as_deref() {
-            Ok(Batch::Changes(changes)) => {
-                let is_new = |change: &&AssignmentChange| change.revision > self.shared_revision;
-                self.send_changes(changes.iter().filter(is_new).cloned().collect(), false)
+    /// Sends assignments until there are no more, or the window is full.
+    fn send_assignments(&mut self) -> Result<(), Status> {
+        for _ in 0..ASSIGNMENT_WINDOW {
+            let n_queued = self.outgoing.max_capacity() - self.outgoing.capacity();
+            if n_queued >= ASSIGNMENT_WINDOW || !self.unsent.is_empty() {
+                break;
             }
-            Ok(Batch::Ingress(revision, changes)) => match self.ingress_revision {
-                Some(sent) if *revision > sent => self.send_changes(changes.clone(), false),
-                _ => Ok(()),
-            },
-            Ok(Batch::Reset) | Err(RecvError::Lagged(_)) => self.send_complete(),
-            Err(RecvError::Closed) => Err(Status::unavailable("this replica is stopping")),
-        }
-    }
-
-    /// Subscribes to the objects that the node's pods refer to. Call it before taking the snapshot, so that no change is missed.
-    fn subscribe_to_references(&mut self) {
-        let store = self.replica.backend.store();
-        let keys = assignment::referenced_keys(&store.snapshot(), &self.node, &mut self.references);
-        self.watches.retain(|key, _| keys.contains(key));
-        for key in keys {
-            self.watches.entry(key).or_insert_with_key(|key| {
-                let interest = Interest {
-                    namespace: Some(Arc::clone(&key.namespace)),
-                    name: Some(Arc::clone(&key.name)),
-                    ..Interest::resource(key.resource.clone())
-                };
-                store.subscribe(&interest, waker(&self.changed))
-            });
-        }
-    }
-
-    fn send_changes(
-        &mut self,
-        changes: Vec<AssignmentChange>,
-        complete: bool,
-    ) -> Result<(), Status> {
-        METRICS.assignments_total.add(changes.len() as u64);
-        for message in assignment::messages(changes, complete, &mut self.sequence) {
-            self.send(Response::Assignment(message))?;
+            match self.assigner.next_message() {
+                Some(message) => self.send(Response::Assignment(message))?,
+                None => break,
+            }
         }
         Ok(())
     }
@@ -456,20 +355,6 @@ impl Session {
             }
         }
         Ok(())
-    }
-}
-
-/// Waits until the channel has capacity or is closed.
-async fn wait_for_capacity(outgoing: &Outgoing) {
-    let _ = outgoing.reserve().await;
-}
-
-async fn next_shared(
-    shared: &mut Option<broadcast::Receiver<Arc<Batch>>>,
-) -> Result<Arc<Batch>, RecvError> {
-    match shared {
-        Some(shared) => shared.recv().await,
-        None => std::future::pending().await,
     }
 }
 

@@ -225,25 +225,21 @@ impl Agent {
         boot_id: &str,
         admission: Arc<dyn Admission>,
     ) -> Self {
+        Self::open(dispatcher, certified, hello(claimed, boot_id), admission).await
+    }
+
+    pub(crate) async fn open(
+        dispatcher: &Dispatcher,
+        certified: &str,
+        hello: Hello,
+        admission: Arc<dyn Admission>,
+    ) -> Self {
         let (to_server, requests) = mpsc::channel(16);
         let caller = Caller::Node(certified.to_owned());
         let requests = ReceiverStream::new(requests).boxed();
         let mut agent = Self {
             to_server,
             responses: dispatcher.open_session(caller, requests, admission),
-        };
-        let node = json!({
-            "metadata": {"labels": {"zone": "a", "node-role.kubernetes.io/master": ""}},
-            "spec": {"podCIDR": "1.2.3.0/24"},
-            "status": node_status("True"),
-        });
-        let node_json = Bytes::from(node.to_string());
-        let hello = Hello {
-            node_name: claimed.to_owned(),
-            boot_id: boot_id.to_owned(),
-            node_json,
-            serves_ingress: true,
-            ..Hello::default()
         };
         agent.send(ToServer::Hello(hello)).await;
         agent
@@ -253,8 +249,13 @@ impl Agent {
     pub(crate) async fn start(dispatcher: &Dispatcher, node: &str) -> (Self, Assignment) {
         let mut agent = Self::hello(dispatcher, node, node).await;
         assert!(matches!(agent.next().await, Ok(ToAgent::Welcome(_))));
-        let complete = agent.assignment().await;
+        let mut complete = agent.assignment().await;
         assert!(complete.complete);
+        while complete.more {
+            let part = agent.assignment().await;
+            complete.changes.extend(part.changes);
+            complete.more = part.more;
+        }
         (agent, complete)
     }
 
@@ -291,6 +292,22 @@ impl Agent {
                 missing.retain(|entry| *entry != name);
             }
         }
+    }
+}
+
+/// The Hello of an agent that does not know the compact feed.
+pub(crate) fn hello(node_name: &str, boot_id: &str) -> Hello {
+    let node = json!({
+        "metadata": {"labels": {"zone": "a", "node-role.kubernetes.io/master": ""}},
+        "spec": {"podCIDR": "1.2.3.0/24"},
+        "status": node_status("True"),
+    });
+    Hello {
+        node_name: node_name.to_owned(),
+        boot_id: boot_id.to_owned(),
+        node_json: Bytes::from(node.to_string()),
+        serves_ingress: true,
+        ..Hello::default()
     }
 }
 

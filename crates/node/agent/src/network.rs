@@ -20,6 +20,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use crate::cache::{NetworkDelta, ObjectCache};
 use crate::network::announcements::Announcements;
 use crate::network::services::Slices;
+use crate::network::services::nodes::Nodes;
 use crate::node::{ClusterSettings, NodeInfo};
 
 /// Changes that arrive within this time are applied together.
@@ -41,6 +42,7 @@ pub struct NetworkManager {
     pub error: watch::Sender<Option<String>>,
     settings: Mutex<ClusterSettings>,
     announcements: Announcements,
+    nodes: Mutex<Nodes>,
     /// Notified when something that is not an assigned object has changed.
     refreshed: Notify,
     /// Held while NetworkPolicies are evaluated and applied, so that an older result never overwrites a newer one.
@@ -60,6 +62,7 @@ impl NetworkManager {
             error: watch::Sender::new(None),
             settings: Mutex::default(),
             announcements: Announcements::default(),
+            nodes: Mutex::default(),
             refreshed: Notify::new(),
             policy_lock: tokio::sync::Mutex::default(),
         }

@@ -20,6 +20,7 @@ use std::time::Duration;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_feed::Mirror;
 use kontiki_proto::node::session_response;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -62,7 +63,8 @@ pub async fn fetch_cluster_id(
             let server = Server::connect(config).await?;
             let channel = server.channel.clone();
             let welcome = async {
-                let mut link = Link::open(config, channel, status, &health, Vec::new()).await?;
+                let mut link =
+                    Link::open(config, channel, status, &health, Vec::new(), None).await?;
                 let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
                 welcome.unwrap_or(Err(SessionEnd::TimedOut))
             };
@@ -98,6 +100,7 @@ pub async fn run(
         network_changed,
         tasks: Vec::new(),
         assignments: Assignments::default(),
+        feed: Mirror::default(),
         heartbeat_period: Duration::ZERO,
         backoff: RECONNECT,
     };
@@ -142,6 +145,8 @@ struct SessionRunner<'a> {
     /// Background tasks that start with the first complete assignment.
     tasks: Vec<AbortOnDrop>,
     assignments: Assignments,
+    /// Outlasts a session, so that the next one only needs the changes.
+    feed: Mirror,
     /// The interval that the server asks for.
     heartbeat_period: Duration,
     backoff: Backoff,
@@ -155,8 +160,8 @@ impl SessionRunner<'_> {
     async fn session(&mut self, server: &str, channel: Channel) -> Result<Infallible, SessionEnd> {
         let health = self.deps.status.initial_health().await;
         let running = self.pods.running_uids();
-        let mut link =
-            Link::open(self.config, channel, &self.deps.status, &health, running).await?;
+        let (status, position) = (&self.deps.status, self.feed.position());
+        let mut link = Link::open(self.config, channel, status, &health, running, position).await?;
         let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
         let welcome = welcome.unwrap_or(Err(SessionEnd::TimedOut))?;
         let deps = &self.deps;
@@ -234,7 +239,8 @@ impl SessionRunner<'_> {
             session_response::Message::Assignment(assignment) => {
                 // Not acknowledged, because no version of the server needs it.
                 let update = self.assignments.take(assignment);
-                if let Some(update) = update.map_err(|_| SessionEnd::OutOfSequence)? {
+                if let Some(mut update) = update.map_err(|_| SessionEnd::OutOfSequence)? {
+                    update.changes = self.feed.expand(update.complete, update.changes)?;
                     self.assigned(update);
                 }
             }

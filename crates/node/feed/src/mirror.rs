@@ -31,6 +31,8 @@ struct Shared {
     services: BTreeMap<Name, Bytes>,
     nodes: BTreeMap<Name, Bytes>,
     slices: BTreeMap<Name, Slice>,
+    /// Held back until a position arrives. Before that, two Services could for example seem to have the same port.
+    touched: Touched,
 }
 
 #[derive(Debug)]
@@ -41,7 +43,7 @@ struct Slice {
 }
 
 /// The objects that have to be passed on.
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Touched {
     services: BTreeSet<Name>,
     nodes: BTreeSet<Name>,
@@ -80,11 +82,12 @@ impl Mirror {
                 self.shared = Shared::default();
             }
         }
-        let (mut expanded, mut touched) = (Vec::new(), Touched::default());
+        let (mut expanded, mut is_consistent) = (Vec::new(), false);
         for mut change in changes {
             if change.resource == UPDATE_RESOURCE {
                 let update = FeedUpdate::decode(change.object_json)?;
-                self.shared.apply(update, &mut touched)?;
+                is_consistent = update.position.is_some();
+                self.shared.apply(update)?;
                 continue;
             }
             if change.resource == PATCH_RESOURCE {
@@ -98,9 +101,12 @@ impl Mirror {
             expanded.push(change);
         }
         if complete {
-            touched = self.shared.everything();
+            self.shared.touched = self.shared.everything();
         }
-        expanded.extend(self.shared.changes(touched));
+        if complete || is_consistent {
+            let touched = std::mem::take(&mut self.shared.touched);
+            expanded.extend(self.shared.changes(touched));
+        }
         Ok(expanded)
     }
 
@@ -114,15 +120,17 @@ impl Mirror {
 }
 
 impl Shared {
-    fn apply(&mut self, update: FeedUpdate, touched: &mut Touched) -> Result<(), Error> {
+    fn apply(&mut self, update: FeedUpdate) -> Result<(), Error> {
         // A reset is part of a complete assignment, which needs no removals.
         if update.reset {
             *self = Self::default();
         }
+        let touched = &mut self.touched;
         apply_objects(&mut self.services, update.services, &mut touched.services);
         apply_objects(&mut self.nodes, update.nodes, &mut touched.nodes);
         for slice in update.slices {
-            touched.slices.insert(self.apply_slice(slice)?);
+            let name = self.apply_slice(slice)?;
+            self.touched.slices.insert(name);
         }
         self.position = update.position.or(self.position);
         Ok(())

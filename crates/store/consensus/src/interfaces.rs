@@ -49,6 +49,10 @@ impl Peers for Consensus {
         crate::lineage(Consensus::cluster_id(self)).to_owned()
     }
 
+    fn history_id(&self) -> String {
+        Consensus::cluster_id(self).to_owned()
+    }
+
     fn members(&self) -> Vec<Member> {
         Consensus::members(self)
     }

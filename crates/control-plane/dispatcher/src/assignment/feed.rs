@@ -1,167 +1,166 @@
-//! Changes that every node needs: Services, EndpointSlices, and the fields of Nodes from which routes are made. They are read
-//! and encoded once for all sessions.
+//! What every node needs: Services, EndpointSlices, and the fields of Nodes from which routes are made. They are read and
+//! encoded once for all sessions, each of which only holds its position in a table.
+//!
+//! Sessions are woken in rounds. The first change starts a round at once; the next round follows after a rest that grows with
+//! the number of sessions. So the number of messages depends on time, and not on the rate of changes.
 
-use std::convert::Infallible;
-use std::sync::Arc;
+mod form;
+pub(crate) mod reader;
+mod slice;
+mod table;
+#[cfg(test)]
+mod tests;
 
-use bytes::Bytes;
-use kontiki_base::limits;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, ResourceId, SERVICES};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_proto::node::AssignmentChange;
-use kontiki_state::{Event, EventKind, Object, Revision, Snapshot, Store, Subscription, TooOld};
-use serde_json::json;
-use tokio::sync::{Notify, broadcast};
+use kontiki_feed::Offer;
+use kontiki_state::{Store, Subscription};
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{Instant, sleep_until};
 
-use crate::assignment::ingress::IngressRoutes;
-use crate::assignment::{change, probed, removal, subscribe_all};
+use self::form::Form;
+use self::reader::Reader;
+use self::table::Table;
+use crate::assignment::network_policies::PolicySet;
+use crate::assignment::subscribe_all;
 
-/// Resources that go to every node, in the order of a complete assignment: the largest last.
 const RESOURCES: [&ResourceId; 3] = [SERVICES, ENDPOINT_SLICES, NODES];
-/// The number of batches by which a session may lag behind. After that, everything is sent again.
-const MAX_LAG_BATCHES: usize = 256;
-
-#[derive(Debug)]
-pub(crate) enum Batch {
-    Changes(Vec<AssignmentChange>),
-    /// Changes of ingress routes and certificates up to a revision.
-    Ingress(Revision, Vec<AssignmentChange>),
-    /// The watch history was compacted, so sessions must start over from a snapshot.
-    Reset,
-}
+/// The rest after a round, for each session that it has woken. It is several times what a message costs.
+const REST_PER_SESSION: Duration = Duration::from_micros(600);
+const MAX_REST: Duration = Duration::from_secs(1);
+/// Up to this number of nodes, the compact table is built before a session needs it, so that nodes of other replicas can resume.
+/// Larger clusters may consist of hollow nodes, which never need it.
+const MAX_EAGER_NODES: usize = 20_000;
 
 pub(crate) struct Feed {
-    batches: broadcast::Sender<Arc<Batch>>,
-    pub(crate) routes: Arc<IngressRoutes>,
+    tables: Arc<Tables>,
+    rounds: watch::Sender<()>,
+    epoch: u64,
+    /// Dropping it ends the follower.
+    _running: oneshot::Sender<()>,
+}
+
+struct Tables {
+    store: Store,
+    compact: Arc<Table>,
+    /// Exists only while older agents read it.
+    whole: Mutex<Weak<Table>>,
 }
 
 impl Feed {
-    /// Follows a store until the feed is dropped.
-    pub(crate) fn start(store: Store) -> Self {
-        let (batches, _) = broadcast::channel(MAX_LAG_BATCHES);
+    /// Follows a store until the feed is dropped. Changes of `policies` start rounds too.
+    pub(crate) fn start(
+        store: Store,
+        history_id: &str,
+        policies: watch::Receiver<Arc<PolicySet>>,
+    ) -> Self {
         let (changed, subscriptions) = subscribe_all(&store, RESOURCES);
-        let cursors = [store.revision(); RESOURCES.len()];
-        let routes = IngressRoutes::start(store.clone(), &batches);
-        let follower = Follower {
+        changed.notify_one();
+        let tables = Arc::new(Tables {
+            compact: Arc::new(Table::new(store.clone(), Form::Compact)),
+            whole: Mutex::default(),
             store,
-            cursors,
-            batches: batches.clone().downgrade(),
+        });
+        let rounds = watch::Sender::new(());
+        let (running, stopped) = oneshot::channel();
+        let follower = Follower {
+            tables: Arc::clone(&tables),
+            rounds: rounds.clone(),
+            policies,
+            changed,
+            _subscriptions: subscriptions,
         };
-        spawn(TaskKind::Session, follower.run(changed, subscriptions));
-        Self { batches, routes }
+        spawn(TaskKind::Session, follower.run(stopped));
+        Self {
+            tables,
+            rounds,
+            epoch: epoch(history_id),
+            _running: running,
+        }
     }
 
-    /// Returns all future batches. Callers take a snapshot afterwards, and skip changes that it already contains.
-    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<Batch>> {
-        self.batches.subscribe()
+    /// Changes with each round. Subscribe before reading, so that no change is missed.
+    pub(crate) fn rounds(&self) -> watch::Receiver<()> {
+        self.rounds.subscribe()
+    }
+
+    /// A reader of the form that the agent knows, which resumes at the agent's position if it can.
+    pub(crate) fn reader(&self, offer: Option<Offer>) -> Reader {
+        let table = match offer {
+            Some(_) => Arc::clone(&self.tables.compact),
+            None => self.tables.whole(),
+        };
+        Reader::new(table, self.epoch, offer.and_then(|offer| offer.position))
+    }
+}
+
+impl Tables {
+    fn whole(&self) -> Arc<Table> {
+        let mut shared = self.whole.lock();
+        shared.upgrade().unwrap_or_else(|| {
+            let table = Arc::new(Table::new(self.store.clone(), Form::Whole));
+            *shared = Arc::downgrade(&table);
+            table
+        })
+    }
+
+    /// Brings the tables up to date. Returns whether one has changed since the last call.
+    fn follow(&self) -> bool {
+        if self.compact.is_built() || self.store.snapshot().count(NODES) <= MAX_EAGER_NODES {
+            self.compact.catch_up();
+        }
+        let whole = self.whole.lock().upgrade();
+        let has_whole_changed = whole.is_some_and(|table| {
+            table.catch_up();
+            table.take_changed()
+        });
+        self.compact.take_changed() || has_whole_changed
     }
 }
 
 struct Follower {
-    store: Store,
-    cursors: [Revision; RESOURCES.len()],
-    batches: broadcast::WeakSender<Arc<Batch>>,
+    tables: Arc<Tables>,
+    rounds: watch::Sender<()>,
+    policies: watch::Receiver<Arc<PolicySet>>,
+    changed: Arc<Notify>,
+    _subscriptions: [Subscription; RESOURCES.len()],
 }
 
 impl Follower {
-    async fn run(mut self, changed: Arc<Notify>, _subscriptions: [Subscription; RESOURCES.len()]) {
+    /// The tables follow the store during a rest too, so that they never fall behind its history of events.
+    async fn run(mut self, mut stopped: oneshot::Receiver<()>) {
+        let (mut is_due, mut rested) = (false, Instant::now());
         loop {
             tokio::select! {
                 biased;
-                () = changed.notified() => {}
-                // Checks whether the dispatcher has been dropped.
-                () = tokio::time::sleep(std::time::Duration::from_secs(60)) => {}
+                _ = &mut stopped => return,
+                () = sleep_until(rested), if is_due => {}
+                Ok(()) = self.policies.changed() => is_due = true,
+                () = self.changed.notified() => is_due |= self.tables.follow(),
             }
-            let Some(batches) = self.batches.upgrade() else {
-                return;
-            };
-            for index in 0..RESOURCES.len() {
-                while let Some(batch) = self.step(index) {
-                    // Fails only if there is no session.
-                    let _ = batches.send(Arc::new(batch));
-                }
-            }
-        }
-    }
-
-    fn step(&mut self, index: usize) -> Option<Batch> {
-        loop {
-            let (resource, cursor) = (RESOURCES[index], self.cursors[index]);
-            match self
-                .store
-                .events_since(resource, cursor, limits::WATCH_BATCH)
-            {
-                Ok(events) => {
-                    self.cursors[index] = events.last()?.revision;
-                    debug_assert!(self.cursors[index] > cursor, "the cursor must advance");
-                    let changes: Vec<_> = events.iter().filter_map(|e| change_for(e)).collect();
-                    if !changes.is_empty() {
-                        return Some(Batch::Changes(changes));
-                    }
-                }
-                Err(TooOld { .. }) => {
-                    self.cursors = [self.store.revision(); RESOURCES.len()];
-                    return Some(Batch::Reset);
-                }
+            if is_due && Instant::now() >= rested {
+                self.rounds.send_replace(());
+                is_due = false;
+                rested = Instant::now() + rest(self.rounds.receiver_count());
             }
         }
     }
 }
 
-/// Everything that goes to every node.
-pub(crate) fn complete(snapshot: &Snapshot) -> Vec<AssignmentChange> {
-    RESOURCES
-        .iter()
-        .flat_map(|resource| snapshot.list(resource, None, None))
-        .map(|object| change(&object, shared_json(&object)))
-        .collect()
+fn rest(n_sessions: usize) -> Duration {
+    let n_sessions = u32::try_from(n_sessions).unwrap_or(u32::MAX);
+    REST_PER_SESSION.saturating_mul(n_sessions).min(MAX_REST)
 }
 
-/// The change to send for an event, or `None` if no field that nodes receive has changed.
-fn change_for(event: &Event) -> Option<AssignmentChange> {
-    let object = &event.object;
-    if event.kind == EventKind::Deleted {
-        return Some(removal(&object.key, &object.header.uid, event.revision));
-    }
-    let json = shared_json(object);
-    let old_node = event.previous.as_ref().filter(|_| is_node(object));
-    let is_changed = old_node.is_none_or(|previous| {
-        shared_json(previous) != json || previous.header.uid != object.header.uid
-    });
-    is_changed.then(|| change(object, json))
-}
-
-fn is_node(object: &Object) -> bool {
-    object.key.resource == NODES
-}
-
-fn shared_json(object: &Object) -> Bytes {
-    if is_node(object) {
-        route_json(object)
-    } else {
-        object.json_without_managed_fields()
-    }
-}
-
-struct RouteJson(Bytes);
-
-/// The name, pod CIDRs and addresses of a node: enough for a route. Every change goes to all nodes, so heartbeats and conditions
-/// are left out, except that a node that answers probes is marked as ready.
-fn route_json(node: &Object) -> Bytes {
-    let Ok(route) = node.project(|node| {
-        let value = node.value();
-        let take = |pointer: &str| value.pointer(pointer);
-        let mut route = json!({
-            "apiVersion": "v1",
-            "kind": "Node",
-            "metadata": {"name": take("/metadata/name"), "uid": take("/metadata/uid"), "annotations": crate::announcement::for_peers(&value)},
-            "spec": {"podCIDR": take("/spec/podCIDR"), "podCIDRs": take("/spec/podCIDRs")},
-            "status": {"addresses": take("/status/addresses")},
-        });
-        if probed::answers_probes(&value) {
-            route["status"]["conditions"] = json!([{"type": "Ready", "status": "True"}]);
-        }
-        Ok::<_, Infallible>(RouteJson(route.to_string().into()))
-    });
-    route.0.clone()
+/// FNV-1a, which unlike the standard library's hash is the same in every build.
+fn epoch(history_id: &str) -> u64 {
+    history_id
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        })
 }

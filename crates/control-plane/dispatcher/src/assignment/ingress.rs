@@ -28,11 +28,12 @@ use parking_lot::Mutex;
 use serde::Serialize;
 use tokio::sync::broadcast;
 
-use crate::assignment::feed::Batch;
 use crate::assignment::{removal, removals, subscribe_all};
 
 /// Changes within this time are handled together.
 const DEBOUNCE: Duration = Duration::from_millis(10);
+/// The number of batches by which a session may lag behind. After that, it gets a complete assignment.
+const MAX_LAG_BATCHES: usize = 256;
 const INPUT_RESOURCES: [&ResourceId; 8] = [
     INGRESSES,
     INGRESS_CLASSES,
@@ -44,10 +45,16 @@ const INPUT_RESOURCES: [&ResourceId; 8] = [
     NAMESPACES,
 ];
 
+/// Changes of routes and certificates up to a revision.
+pub(crate) struct Batch {
+    pub(crate) revision: Revision,
+    pub(crate) changes: Vec<AssignmentChange>,
+}
+
 /// The routes and certificates that follow from this replica's store.
 pub(crate) struct IngressRoutes {
     store: Store,
-    batches: broadcast::WeakSender<Arc<Batch>>,
+    batches: broadcast::Sender<Arc<Batch>>,
     state: Mutex<RouteState>,
 }
 
@@ -59,11 +66,11 @@ struct RouteState {
 }
 
 impl IngressRoutes {
-    /// Follows a store until the feed is dropped, and broadcasts changes to `batches`.
-    pub(crate) fn start(store: Store, batches: &broadcast::Sender<Arc<Batch>>) -> Arc<Self> {
+    /// Follows a store until the routes are dropped.
+    pub(crate) fn start(store: Store) -> Arc<Self> {
         let ingress_routes = Arc::new(Self {
             store,
-            batches: batches.downgrade(),
+            batches: broadcast::Sender::new(MAX_LAG_BATCHES),
             state: Mutex::default(),
         });
         let (changed, subscriptions) = subscribe_all(&ingress_routes.store, INPUT_RESOURCES);
@@ -80,6 +87,11 @@ impl IngressRoutes {
             }
         });
         ingress_routes
+    }
+
+    /// All future batches. Callers then call [`Self::complete`], and skip the batches that it contains.
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<Batch>> {
+        self.batches.subscribe()
     }
 
     /// All routes and certificates, and their revision. Later batches are newer.
@@ -100,9 +112,10 @@ impl IngressRoutes {
                     changes.push(change.clone());
                 }
             }
-            if let Some(batches) = self.batches.upgrade().filter(|_| !changes.is_empty()) {
+            if !changes.is_empty() {
+                let revision = snapshot.revision();
                 // Fails only if there is no session.
-                let _ = batches.send(Arc::new(Batch::Ingress(snapshot.revision(), changes)));
+                let _ = self.batches.send(Arc::new(Batch { revision, changes }));
             }
             (state.objects, state.secrets) = (desired, secrets);
         }

@@ -9,7 +9,7 @@ use kontiki_base::resources;
 
 use super::Error;
 use super::downward_api::{PodAddresses, field, resource};
-use crate::cache::ObjectCache;
+use crate::cache::{ObjectCache, parse};
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
 
@@ -174,12 +174,12 @@ fn service_variables(cache: &ObjectCache, pod: &Pod) -> BTreeMap<String, String>
     if super::compose::pod_options(pod).is_some() {
         return variables;
     }
-    for service in cache.list::<Service>(resources::SERVICES) {
-        let namespace = service.metadata.namespace.as_deref().unwrap_or("");
-        let name = service.metadata.name.as_deref().unwrap_or("");
+    for ((namespace, name), json) in cache.list_json(resources::SERVICES) {
         let is_api_service = namespace == "default" && name == "kubernetes";
-        if is_api_service || (all && namespace == pod.namespace()) {
-            add_service(&mut variables, name, &service);
+        if (is_api_service || (all && namespace == pod.namespace()))
+            && let Some(service) = parse::<Service>(&json)
+        {
+            add_service(&mut variables, &name, &service);
         }
     }
     variables

@@ -4,9 +4,10 @@
 //! Each address family is tracked separately, and ignores addresses of the other one.
 
 mod hints;
+pub(super) mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use hints::{Hints, Topology};
@@ -18,8 +19,8 @@ use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
 use kontiki_network::{
-    Address, Change, Cidr, Endpoint, Host, Ipv6Config, Isolation, Networks, NodeNetwork, Peer,
-    Port, Protocol, Service, ServiceName, Target,
+    Address, Change, Endpoint, Host, Ipv6Config, Isolation, Networks, NodeNetwork, Peer, Port,
+    Protocol, Service, ServiceName, Target,
 };
 use kontiki_runtime::compose;
 
@@ -330,24 +331,21 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
     let settings = network.settings();
     let mut own = None;
     let mut peers = Vec::new();
-    for object in network.cache.list::<NodeObject>(resources::NODES) {
-        let spec = object.spec.clone().unwrap_or_default();
-        let cidrs = spec.pod_cidrs.iter().flatten().chain(&spec.pod_cidr);
-        let Some(pod_cidr) = first(cidrs.clone()) else {
-            continue;
-        };
-        let ipv6: Option<Cidr<Ipv6Addr>> = first(cidrs);
-        if object.metadata.name.as_deref() == Some(network.node.name.as_str()) {
-            own = Some((pod_cidr, ipv6));
-        } else if let Some(node_ip) = internal_ip(&object) {
+    let mut nodes = network.nodes.lock();
+    nodes.update(&network.cache, &network.announcements);
+    for (name, node) in nodes.iter() {
+        if name == network.node.name {
+            own = Some((node.pod_cidr, node.ipv6_pod_cidr));
+        } else if let Some(node_ip) = node.ip {
             peers.push(Peer {
-                pod_cidr,
+                pod_cidr: node.pod_cidr,
                 node_ip,
-                ipv6: ipv6.zip(internal_ip(&object)),
-                announcement: network.announcements.of(&object),
+                ipv6: node.ipv6_pod_cidr.zip(node.ipv6),
+                announcement: node.announcement,
             });
         }
     }
+    drop(nodes);
     peers.sort();
     let (pod_cidr, ipv6) = own?;
     let (cluster_cidr, service_cidr) = (settings.cluster_cidr?, settings.service_cidr?);
@@ -369,17 +367,4 @@ pub fn network(network: &NetworkManager) -> Option<NodeNetwork> {
         node_ip: network.node.ip(),
         peers,
     })
-}
-
-/// The first text that parses as `T`, which selects an address family.
-fn first<T: std::str::FromStr>(texts: impl IntoIterator<Item: AsRef<str>>) -> Option<T> {
-    texts
-        .into_iter()
-        .find_map(|text| text.as_ref().trim().parse().ok())
-}
-
-fn internal_ip<A: Address>(object: &NodeObject) -> Option<A> {
-    let addresses = object.status.as_ref()?.addresses.as_ref()?;
-    let internal = addresses.iter().filter(|it| it.type_ == "InternalIP");
-    first(internal.map(|address| &address.address))
 }

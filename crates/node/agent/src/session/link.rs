@@ -8,6 +8,7 @@ use kontiki_base::limits::{
 };
 use kontiki_base::random::Random;
 use kontiki_failover::{Connection, root_cause};
+use kontiki_feed::FeedPosition;
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{
     Heartbeat, Hello, SessionRequest, SessionResponse, StatusBatch, Welcome, session_request,
@@ -43,6 +44,8 @@ pub enum SessionEnd {
     Redirected(String),
     #[error("missed an assignment; requesting a complete one")]
     OutOfSequence,
+    #[error("{0}; requesting all objects again")]
+    Feed(#[from] kontiki_feed::Error),
     /// The server did not accept the stream or send a `Welcome` in time.
     #[error("the server did not respond in time")]
     TimedOut,
@@ -60,19 +63,23 @@ pub struct Link {
 }
 
 impl Link {
-    /// Opens the stream and sends `Hello`.
+    /// Opens the stream and sends `Hello`, which asks for the feed from `position` on.
     pub async fn open(
         config: &AgentConfig,
         channel: Channel,
         status: &StatusReporter,
         health: &Health,
         running_pod_uids: Vec<String>,
+        position: Option<FeedPosition>,
     ) -> Result<Self, SessionEnd> {
         let mut client = NodeServiceClient::new(channel.clone())
             .max_decoding_message_size(RPC_MESSAGE_BYTES)
             .max_encoding_message_size(RPC_MESSAGE_BYTES);
         let (outgoing, receiver) = mpsc::channel(OUTGOING);
-        let hello = hello(config, status, health, running_pod_uids);
+        let mut hello = hello(config, status, health, running_pod_uids);
+        if !hello.without_network {
+            kontiki_feed::offer(&mut hello, position);
+        }
         let first = SessionRequest {
             message: Some(session_request::Message::Hello(hello)),
         };

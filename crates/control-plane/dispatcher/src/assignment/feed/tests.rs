@@ -1,0 +1,359 @@
+//! Tests of the feed: through sessions, and with readers that are driven step by step.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures::FutureExt as _;
+use kontiki_base::random::{Random, SeededRandom};
+use kontiki_feed::{FeedPosition, Mirror, Tracker};
+use kontiki_proto::node::session_response::Message as ToAgent;
+use kontiki_proto::node::{Assignment, AssignmentChange};
+use kontiki_registry::AdmitAll;
+use prost::Message as _;
+use serde_json::{Value, json};
+
+use super::table::MAX_TOMBSTONES;
+use super::*;
+use crate::Dispatcher;
+use crate::assignment::PART_BYTES;
+use crate::testing::{Agent, TestCluster, hello, names};
+
+/// What a node makes of the changes that it is sent.
+#[derive(Default)]
+struct Node {
+    mirror: Mirror,
+    /// By resource and name.
+    objects: BTreeMap<(String, String), Bytes>,
+    /// The parts of a complete assignment so far.
+    parts: Option<Vec<AssignmentChange>>,
+}
+
+impl Node {
+    fn receive(&mut self, message: Assignment) {
+        if message.complete {
+            self.parts = Some(Vec::new());
+        }
+        let complete = self.parts.is_some();
+        let mut changes = self.parts.take().unwrap_or_default();
+        changes.extend(message.changes);
+        if message.more {
+            self.parts = Some(changes);
+            return;
+        }
+        if complete {
+            self.objects.clear();
+        }
+        for change in self.mirror.expand(complete, changes).unwrap() {
+            let key = (change.resource, change.name);
+            if change.object_json.is_empty() {
+                self.objects.remove(&key);
+            } else {
+                self.objects.insert(key, change.object_json);
+            }
+        }
+    }
+
+    fn get(&self, resource: &ResourceId, name: &str) -> Option<Value> {
+        let json = self.objects.get(&(resource.to_string(), name.to_owned()))?;
+        Some(serde_json::from_slice(json).unwrap())
+    }
+
+    /// Opens a session, and returns the messages of its complete assignment too.
+    async fn connect(&mut self, dispatcher: &Dispatcher, form: Form) -> (Agent, Vec<Assignment>) {
+        let mut hello = hello("n1", "");
+        if form == Form::Compact {
+            kontiki_feed::offer(&mut hello, self.mirror.position());
+        }
+        let mut agent = Agent::open(dispatcher, "n1", hello, Arc::new(AdmitAll)).await;
+        assert!(matches!(agent.next().await, Ok(ToAgent::Welcome(_))));
+        let mut messages: Vec<Assignment> = Vec::new();
+        while messages.last().is_none_or(|last| last.more) {
+            let message = agent.assignment().await;
+            assert_eq!(message.sequence, messages.len() as u64 + 1);
+            self.receive(message.clone());
+            messages.push(message);
+        }
+        (agent, messages)
+    }
+}
+
+/// A node that reads a table directly.
+struct Receiver {
+    node: Node,
+    reader: Reader,
+    is_in_complete: bool,
+}
+
+impl Receiver {
+    fn new(table: &Arc<Table>, mut node: Node) -> Self {
+        node.parts = Some(Vec::new());
+        Self {
+            reader: Reader::new(Arc::clone(table), 1, node.mirror.position()),
+            node,
+            is_in_complete: true,
+        }
+    }
+
+    /// Reads one part. Returns whether it was the last one.
+    fn step(&mut self) -> bool {
+        let Ok(part) = self.reader.read() else {
+            self.reader.rewind();
+            (self.node.parts, self.is_in_complete) = (Some(Vec::new()), true);
+            return false;
+        };
+        self.is_in_complete &= !part.is_last;
+        self.node.receive(Assignment {
+            changes: part.changes,
+            more: self.is_in_complete,
+            ..Assignment::default()
+        });
+        part.is_last
+    }
+
+    fn finish(&mut self) -> &Node {
+        self.reader.catch_up();
+        while !self.step() {}
+        &self.node
+    }
+}
+
+fn slice(endpoints: Vec<Value>) -> Value {
+    json!({
+        "metadata": {"labels": {"kubernetes.io/service-name": "web"}},
+        "addressType": "IPv4",
+        "ports": [{"name": "http", "port": 8080, "protocol": "TCP"}],
+        "endpoints": endpoints,
+    })
+}
+
+fn endpoint(number: u64, ready: bool) -> Value {
+    json!({"addresses": [format!("10.0.0.{number}")], "conditions": {"ready": ready}})
+}
+
+/// A slice of a hundred endpoints, of which the first ones are ready.
+fn rollout(n_ready: u64) -> Value {
+    slice((0..100).map(|n| endpoint(n, n < n_ready)).collect())
+}
+
+fn change_something(cluster: &TestCluster, random: &SeededRandom) {
+    let resource = RESOURCES[[0, 1, 1, 1, 2][random.below(5) as usize]];
+    let namespace = if resource == NODES { "" } else { "default" };
+    let name = format!("o{}", random.below(8));
+    let old = cluster.get(resource, namespace, &name);
+    if old.is_some() && random.below(6) == 0 {
+        return cluster.delete(resource, namespace, &name);
+    }
+    let mut fields = match resource {
+        SERVICES => json!({"spec": {"externalName": "x".repeat(700 * random.below(3) as usize)}}),
+        NODES => json!({"spec": {"podCIDR": format!("10.244.{}.0/24", random.below(2))}}),
+        _ => {
+            let old = old.and_then(|old| old.value()["endpoints"].as_array().cloned());
+            let mut endpoints = old.unwrap_or_default();
+            endpoints.retain(|_| random.below(4) > 0);
+            for _ in 0..random.below(5) {
+                let mut new = endpoint(random.below(30), random.below(2) == 0);
+                new["nodeName"] = "n".repeat(200).into();
+                endpoints.push(new);
+            }
+            let mut slice = slice(endpoints);
+            if random.below(20) == 0 {
+                slice["ports"][0]["port"] = 9090.into();
+            }
+            slice
+        }
+    };
+    fields["metadata"]["annotations"] = json!({"unused": random.bits().to_string()});
+    cluster.put(resource, namespace, &name, fields);
+}
+
+#[test]
+fn node_ends_with_what_a_fresh_one_gets_after_any_changes_and_resumes() {
+    for (seed, form) in (0..8).zip([Form::Compact, Form::Compact, Form::Whole].iter().cycle()) {
+        let (cluster, random) = (TestCluster::new(), SeededRandom::new(seed));
+        let new_table = || Arc::new(Table::new(cluster.store.clone(), *form));
+        let mut tables = [new_table(), new_table(), new_table()];
+        let mut receiver = Receiver::new(&tables[0], Node::default());
+        for step in 0..300 {
+            let replica = random.below(3) as usize;
+            match random.below(20) {
+                0 => tables[replica] = new_table(),
+                1 | 2 => receiver = Receiver::new(&tables[replica], receiver.node),
+                3..=5 => tables[replica].catch_up(),
+                6..=10 => {
+                    receiver.reader.catch_up();
+                    receiver.step();
+                }
+                11 => {
+                    let mut fresh = Receiver::new(&new_table(), Node::default());
+                    let (found, expected) = (receiver.finish(), fresh.finish());
+                    assert_eq!(found.objects, expected.objects, "seed {seed}, step {step}");
+                }
+                _ => (0..random.below(6)).for_each(|_| change_something(&cluster, &random)),
+            }
+        }
+        let mut fresh = Receiver::new(&new_table(), Node::default());
+        assert_eq!(receiver.finish().objects, fresh.finish().objects);
+    }
+}
+
+#[test]
+fn position_of_another_history_or_out_of_reach_is_not_resumed() {
+    let cluster = TestCluster::new();
+    let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
+    let resumes = |epoch, revision| {
+        let position = Some(FeedPosition { epoch, revision });
+        let part = Reader::new(Arc::clone(&table), 1, position).read().unwrap();
+        let mut tracker = Tracker::default();
+        let message = Assignment {
+            changes: part.changes,
+            ..Assignment::default()
+        };
+        tracker.observe(&message).unwrap();
+        tracker.n_resets() == 0
+    };
+    let start = cluster.store.revision();
+    assert!(resumes(1, start));
+    assert!(!resumes(2, start) && !resumes(1, start - 1) && !resumes(1, start + 1));
+    for idx in 0..=MAX_TOMBSTONES {
+        assert!(resumes(1, start));
+        cluster.put(NODES, "", &format!("n{idx}"), json!({}));
+        cluster.delete(NODES, "", &format!("n{idx}"));
+    }
+    assert!(!resumes(1, start));
+}
+
+#[tokio::test]
+async fn compact_form_has_what_nodes_use() {
+    let cluster = TestCluster::new();
+    let annotations = json!({"kontiki.io/authorities": "a", "kontiki.io/compose-networks": "{}"});
+    let mut service = json!({
+        "metadata": {"namespace": "default", "name": "web", "annotations": annotations},
+        "spec": {
+            "type": "LoadBalancer", "clusterIP": "10.96.0.7", "clusterIPs": ["10.96.0.7", "fd00::7"],
+            "externalIPs": ["1.2.3.4"], "externalTrafficPolicy": "Local", "internalTrafficPolicy": "Local",
+            "healthCheckNodePort": 30001, "loadBalancerSourceRanges": ["1.0.0.0/8"],
+            "sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 5}},
+            "ports": [{"name": "dns", "port": 53, "nodePort": 30053, "protocol": "UDP", "appProtocol": "x"}],
+        },
+        "status": {"loadBalancer": {"ingress": [{"ip": "1.2.3.5", "ipMode": "VIP"}]}},
+    });
+    let used = service.clone();
+    service["metadata"]["annotations"]["note"] = "unused".into();
+    service["spec"]["selector"] = json!({"app": "web"});
+    service["spec"]["ports"][0]["targetPort"] = 5353.into();
+    cluster.put(SERVICES, "default", "web", service);
+    let draining = json!({
+        "addresses": ["10.0.0.1"], "nodeName": "n2", "hostname": "web-0",
+        "conditions": {"ready": false, "serving": true, "terminating": true},
+        "hints": {"forNodes": [{"name": "n2"}], "forZones": [{"name": "a"}]},
+    });
+    let stored = slice(vec![draining.clone(), json!({"addresses": ["10.0.0.1"]})]);
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", stored.clone());
+
+    let mut node = Node::default();
+    node.connect(&cluster.replica(1), Form::Compact).await;
+    assert_eq!(node.get(SERVICES, "web"), Some(used));
+    let received = node.get(ENDPOINT_SLICES, "web-1").unwrap();
+    let conditions = json!({"ready": true, "serving": true, "terminating": false});
+    let ready = json!({"addresses": ["10.0.0.1"], "conditions": conditions});
+    assert_eq!(received["endpoints"], json!([draining, ready]));
+    assert_eq!(received["ports"], stored["ports"]);
+    assert_eq!(received["metadata"]["labels"], stored["metadata"]["labels"]);
+    let own = cluster.get(NODES, "", "n1").unwrap().value();
+    assert!(own["metadata"]["annotations"]["kontiki.io/feed"].is_null());
+}
+
+#[tokio::test]
+async fn change_and_resume_at_another_replica_cost_single_endpoints() {
+    let cluster = TestCluster::new();
+    let (first, second) = (cluster.replica(1), cluster.replica(2));
+    second.replica.feed.tables.follow();
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(0));
+    let mut node = Node::default();
+    let (mut agent, _) = node.connect(&first, Form::Compact).await;
+
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(1));
+    let message = agent.assignment().await;
+    assert!(message.encoded_len() < 100);
+    node.receive(message);
+    drop(agent);
+
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(2));
+    let (_agent, messages) = node.connect(&second, Form::Compact).await;
+    assert!(messages.iter().map(|it| it.encoded_len()).sum::<usize>() < 400);
+    let endpoints = node.get(ENDPOINT_SLICES, "web-1").unwrap()["endpoints"].take();
+    let ready = [0, 1, 2, 99].map(|idx| endpoints[idx]["conditions"]["ready"].as_bool());
+    assert_eq!(ready, [true, true, false, false].map(Some));
+}
+
+#[tokio::test]
+async fn complete_assignment_comes_in_small_parts_in_both_forms() {
+    let cluster = TestCluster::new();
+    let service = json!({"spec": {"externalName": "x".repeat(250)}});
+    for idx in 0..200 {
+        cluster.put(SERVICES, "default", &format!("s{idx}"), service.clone());
+    }
+    for form in [Form::Compact, Form::Whole] {
+        let mut node = Node::default();
+        let (_agent, messages) = node.connect(&cluster.replica(1), form).await;
+        assert!(messages.iter().all(|it| it.encoded_len() < 2 * PART_BYTES));
+        assert_eq!(messages.iter().filter(|it| it.complete).count(), 1);
+        assert!((0..200).all(|idx| node.get(SERVICES, &format!("s{idx}")).is_some()));
+    }
+}
+
+#[tokio::test]
+async fn session_that_misses_too_many_deletions_starts_over() {
+    let cluster = TestCluster::new();
+    let all = (0..=MAX_TOMBSTONES).map(|idx| format!("s{idx}"));
+    for name in all.clone() {
+        cluster.put(SERVICES, "default", &name, json!({"spec": {}}));
+    }
+    let mut node = Node::default();
+    let (mut agent, _) = node.connect(&cluster.replica(1), Form::Compact).await;
+    all.for_each(|name| cluster.delete(SERVICES, "default", &name));
+    let message = agent.assignment().await;
+    assert!(message.complete && !message.more);
+    node.receive(message);
+    assert!(node.get(SERVICES, "s0").is_none() && node.get(NODES, "n1").is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+    let mut rounds: Vec<_> = (0..2000)
+        .map(|_| dispatcher.replica.feed.rounds())
+        .collect();
+    let put = |version: u32| {
+        let service = json!({"spec": {"externalName": version.to_string()}});
+        cluster.put(SERVICES, "default", "web", service);
+    };
+    put(0);
+    assert_eq!(names(&agent.assignment().await), ["services/web"]);
+    rounds[0].mark_unchanged();
+    for version in 1..=5 {
+        put(version);
+        tokio::time::sleep(MAX_REST / 10).await;
+    }
+    assert!(agent.next().now_or_never().is_none());
+    let merged = agent.assignment().await;
+    assert_eq!(names(&merged), ["services/web"]);
+    let service: Value = serde_json::from_slice(&merged.changes[0].object_json).unwrap();
+    assert_eq!(service["spec"]["externalName"], "5");
+
+    rounds[0].mark_unchanged();
+    put(6);
+    let pod = json!({"spec": {"nodeName": "n1", "containers": [{"name": "c"}]}});
+    cluster.put("pods", "default", "client", pod);
+    assert_eq!(names(&agent.assignment().await), ["services/web"]);
+    agent.expect(&["pods/client"]).await;
+    assert!(!rounds[0].has_changed().unwrap(), "no round was needed");
+}
+
+#[test]
+fn rest_grows_with_the_sessions_up_to_its_limit() {
+    let expected = [Duration::ZERO, 10 * REST_PER_SESSION, MAX_REST];
+    assert_eq!([0, 10, usize::MAX].map(rest), expected);
+}

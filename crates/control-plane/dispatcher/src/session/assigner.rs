@@ -1,0 +1,344 @@
+//! Decides what one session's agent is sent next. Messages are made only when the session has room for them, so changes that
+//! happen meanwhile are merged, and a slow agent causes less work than a fast one.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::future::pending;
+use std::sync::Arc;
+
+use kontiki_base::metrics::METRICS;
+use kontiki_base::resources::{PERSISTENT_VOLUMES, PODS, ResourceId};
+use kontiki_feed::Offer;
+use kontiki_proto::node::{Assignment, AssignmentChange, Hello};
+use kontiki_state::{Interest, Key, Revision, Snapshot, Subscription};
+use prost::Message as _;
+use tokio::sync::broadcast::error::RecvError;
+use tokio::sync::{Notify, broadcast, watch};
+
+use crate::assignment::feed::reader::{Outdated, Reader};
+use crate::assignment::network_policies::{PolicySet, SentPolicies};
+use crate::assignment::patches::Patcher;
+use crate::assignment::references::ReferenceCache;
+use crate::assignment::{self, PART_BYTES, SentObjects, ingress, is_pod_update, old_agents, waker};
+use crate::replica::ReplicaState;
+
+/// How many parts of the feed may go ahead of the node's own changes.
+const MAX_PARTS_AHEAD: usize = 8;
+
+pub(super) struct Assigner {
+    replica: Arc<ReplicaState>,
+    node: Arc<str>,
+    is_old_agent: bool,
+    pods_changed: Arc<Notify>,
+    /// Notified for the node's volumes, and for the objects that its pods refer to.
+    others_changed: Arc<Notify>,
+    /// Subscriptions to the pods and volumes of the node.
+    _subscriptions: [Subscription; 2],
+    /// Subscriptions to the objects that the node's pods refer to, including missing ones.
+    watches: BTreeMap<Key, Subscription>,
+    references: ReferenceCache,
+    sent: SentObjects,
+    policies: watch::Receiver<Arc<PolicySet>>,
+    sent_policies: SentPolicies,
+    /// `None` if the agent does not know patches.
+    patcher: Option<Patcher>,
+    /// These two are `None` for a node without a pod network.
+    reader: Option<Reader>,
+    rounds: Option<watch::Receiver<()>>,
+    /// Whether the reader may be behind.
+    has_unread: bool,
+    /// The revision of the routes in the last complete assignment; `None` if the node serves no Ingresses.
+    ingress_revision: Option<Revision>,
+    ingress_batches: Option<broadcast::Receiver<Arc<ingress::Batch>>>,
+    /// Changes that are recorded as sent, but are not in a message yet.
+    queued: VecDeque<AssignmentChange>,
+    n_parts_ahead: usize,
+    complete: Option<Complete>,
+    sequence: u64,
+}
+
+/// A complete assignment that is being sent: the node's own objects, a pass of the feed, and the routes.
+struct Complete {
+    is_first_part: bool,
+    /// Taken when the pass has ended.
+    routes: Option<Vec<AssignmentChange>>,
+}
+
+/// A reason to look for changes.
+pub(super) enum Trigger {
+    Pods,
+    OtherObjects,
+    Round,
+    Ingress(Arc<ingress::Batch>),
+    MissedIngress,
+}
+
+impl Assigner {
+    /// Begins with a complete assignment.
+    pub(super) fn new(replica: Arc<ReplicaState>, node: Arc<str>, hello: &Hello) -> Self {
+        let (pods_changed, others_changed) = (Arc::default(), Arc::default());
+        let subscribe = |resource: &ResourceId, changed: &Arc<Notify>| {
+            let interest = Interest {
+                field: Some((Arc::from("spec.nodeName"), Arc::clone(&node))),
+                ..Interest::resource(resource)
+            };
+            replica.backend.store().subscribe(&interest, waker(changed))
+        };
+        let subscriptions = [
+            subscribe(PODS, &pods_changed),
+            subscribe(PERSISTENT_VOLUMES, &others_changed),
+        ];
+        let has_network = !hello.without_network;
+        let offer = Offer::of(hello);
+        let serves_ingress = hello.serves_ingress && ingress::may_serve(&replica.snapshot(), &node);
+        let rounds = has_network.then(|| replica.feed.rounds());
+        let mut assigner = Self {
+            is_old_agent: old_agents::is_old(hello),
+            pods_changed,
+            others_changed,
+            _subscriptions: subscriptions,
+            watches: BTreeMap::new(),
+            references: ReferenceCache::default(),
+            sent: SentObjects::default(),
+            policies: replica.policies.clone(),
+            sent_policies: SentPolicies::default(),
+            patcher: offer.map(|_| Patcher::default()),
+            reader: has_network.then(|| replica.feed.reader(offer)),
+            rounds,
+            has_unread: false,
+            ingress_revision: serves_ingress.then_some(0),
+            ingress_batches: (serves_ingress && has_network).then(|| replica.routes.subscribe()),
+            queued: VecDeque::new(),
+            n_parts_ahead: 0,
+            complete: None,
+            sequence: 0,
+            replica,
+            node,
+        };
+        assigner.begin_complete();
+        assigner
+    }
+
+    /// Whether [`Self::next_message`] has more to do.
+    pub(super) fn has_more(&self) -> bool {
+        self.is_busy() || self.has_unread
+    }
+
+    fn is_busy(&self) -> bool {
+        self.complete.is_some() || !self.queued.is_empty()
+    }
+
+    /// Waits for a change, but not before the previous ones have been sent. Cancelling it loses nothing.
+    pub(super) async fn triggered(&mut self) -> Trigger {
+        if self.is_busy() {
+            return pending().await;
+        }
+        tokio::select! {
+            biased;
+            () = self.others_changed.notified() => Trigger::OtherObjects,
+            () = self.pods_changed.notified() => Trigger::Pods,
+            Some(trigger) = next_ingress_batch(&mut self.ingress_batches) => trigger,
+            Some(()) = next_round(&mut self.rounds) => Trigger::Round,
+        }
+    }
+
+    pub(super) fn handle(&mut self, trigger: Trigger) {
+        let changes = match trigger {
+            Trigger::Pods => self.diff_pods(),
+            Trigger::OtherObjects => self.diff_everything(&self.replica.snapshot()),
+            Trigger::Round => {
+                self.has_unread = true;
+                if !self.policies.has_changed().unwrap_or(false) {
+                    return;
+                }
+                self.diff_policies(&self.replica.snapshot())
+            }
+            Trigger::Ingress(batch) => {
+                if self.ingress_revision >= Some(batch.revision) {
+                    return;
+                }
+                // A new route must not come before the endpoints of its backend.
+                self.send_feed_first();
+                batch.changes.clone()
+            }
+            Trigger::MissedIngress => return self.begin_complete(),
+        };
+        // A pod's environment names the Services that were created before it.
+        if changes.iter().any(is_pod_update) {
+            self.send_feed_first();
+        }
+        self.queue(changes);
+    }
+
+    pub(super) fn next_message(&mut self) -> Option<Assignment> {
+        let mut message = loop {
+            let next = if self.complete.is_some() {
+                self.next_part().map(Some)
+            } else {
+                self.next_difference()
+            };
+            match next {
+                Ok(message) => break message?,
+                Err(Outdated) => {
+                    self.reader.iter_mut().for_each(Reader::rewind);
+                    self.begin_complete();
+                }
+            }
+        };
+        if self.queued.is_empty() {
+            // Most sessions are idle, so free the memory.
+            self.queued = VecDeque::new();
+        }
+        self.sequence += 1;
+        message.sequence = self.sequence;
+        METRICS.assignments_total.add(message.changes.len() as u64);
+        Some(message)
+    }
+
+    fn next_difference(&mut self) -> Result<Option<Assignment>, Outdated> {
+        let mut changes = Vec::new();
+        if self.has_unread && (self.queued.is_empty() || self.n_parts_ahead > 0) {
+            self.n_parts_ahead = self.n_parts_ahead.saturating_sub(1);
+            changes = self.read_feed()?;
+        }
+        if changes.is_empty() {
+            changes = assignment::take_message(&mut self.queued);
+        }
+        Ok((!changes.is_empty()).then(|| Assignment {
+            changes,
+            ..Assignment::default()
+        }))
+    }
+
+    fn next_part(&mut self) -> Result<Assignment, Outdated> {
+        let (mut message, mut n_bytes) = (Assignment::default(), 0);
+        while let Some(change) = self.next_of_complete()? {
+            n_bytes += change.encoded_len();
+            if n_bytes > PART_BYTES && !message.changes.is_empty() {
+                self.queued.push_front(change);
+                message.more = true;
+                break;
+            }
+            message.changes.push(change);
+        }
+        if let Some(complete) = &mut self.complete {
+            message.complete = std::mem::take(&mut complete.is_first_part);
+        }
+        if !message.more {
+            self.complete = None;
+        }
+        Ok(message)
+    }
+
+    fn next_of_complete(&mut self) -> Result<Option<AssignmentChange>, Outdated> {
+        while self.queued.is_empty() && self.has_unread {
+            self.queued = self.read_feed()?.into();
+        }
+        if self.queued.is_empty()
+            && let Some(routes) = self.complete.as_mut().and_then(|it| it.routes.take())
+        {
+            self.queued = routes.into();
+        }
+        Ok(self.queued.pop_front())
+    }
+
+    fn read_feed(&mut self) -> Result<Vec<AssignmentChange>, Outdated> {
+        let part = self.reader.as_mut().map(Reader::read).transpose()?;
+        self.has_unread = part.as_ref().is_some_and(|part| !part.is_last);
+        Ok(part.map(|part| part.changes).unwrap_or_default())
+    }
+
+    /// Lets the feed go ahead of the changes that are queued next, without waiting for a round.
+    fn send_feed_first(&mut self) {
+        if let Some(reader) = &self.reader {
+            reader.catch_up();
+            self.has_unread = true;
+        }
+    }
+
+    fn queue(&mut self, mut changes: Vec<AssignmentChange>) {
+        if self.is_old_agent {
+            old_agents::hold_back(&mut changes);
+        }
+        if let Some(patcher) = &mut self.patcher {
+            patcher.shrink(&mut changes, &self.replica.patches);
+        }
+        self.queued = changes.into();
+        self.n_parts_ahead = MAX_PARTS_AHEAD;
+    }
+
+    /// Drops what has not been sent, even of an earlier complete assignment.
+    fn begin_complete(&mut self) {
+        self.sent = SentObjects::default();
+        self.sent_policies = SentPolicies::default();
+        self.patcher = self.patcher.take().map(|_| Patcher::default());
+        let changes = self.diff_everything(&self.replica.snapshot());
+        self.queue(changes);
+        let routes = self.ingress_revision.as_mut().map(|sent| {
+            let (revision, routes) = self.replica.routes.complete();
+            *sent = revision;
+            routes
+        });
+        self.reader.iter_mut().for_each(Reader::prepare_complete);
+        self.has_unread = true;
+        self.complete = Some(Complete {
+            is_first_part: true,
+            routes,
+        });
+    }
+
+    /// Most changes of a pod are new statuses, which affect no other object.
+    fn diff_pods(&mut self) -> Vec<AssignmentChange> {
+        let snapshot = self.replica.snapshot();
+        self.sent
+            .diff_pods_alone(&snapshot, &self.node, &mut self.references)
+            .unwrap_or_else(|| self.diff_everything(&snapshot))
+    }
+
+    /// The changes of the node's own objects. Policies, labels and taints come before the pods that they affect.
+    fn diff_everything(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
+        let mut changes = self.diff_policies(snapshot);
+        changes.extend(self.sent.diff_node(snapshot, &self.node));
+        let desired = assignment::node_objects(snapshot, &self.node, &mut self.references);
+        changes.extend(self.sent.diff(&desired, snapshot.revision()));
+        self.subscribe_to(desired.referenced, snapshot);
+        changes
+    }
+
+    fn diff_policies(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
+        let resolved = Arc::clone(&self.policies.borrow_and_update());
+        self.sent_policies.diff(&resolved, snapshot, &self.node)
+    }
+
+    /// Subscribes to exactly these objects, and to their changes since `snapshot`.
+    fn subscribe_to(&mut self, mut keys: BTreeSet<Key>, snapshot: &Snapshot) {
+        let store = self.replica.backend.store();
+        self.watches.retain(|key, _| keys.remove(key));
+        for key in keys {
+            let interest = Interest {
+                namespace: Some(Arc::clone(&key.namespace)),
+                name: Some(Arc::clone(&key.name)),
+                ..Interest::resource(key.resource.clone())
+            };
+            let subscription = store.subscribe(&interest, waker(&self.others_changed));
+            let revision = |snapshot: &Snapshot| snapshot.get(&key).map(|it| it.revision);
+            if revision(snapshot) != revision(&store.snapshot()) {
+                self.others_changed.notify_one();
+            }
+            self.watches.insert(key, subscription);
+        }
+    }
+}
+
+async fn next_round(rounds: &mut Option<watch::Receiver<()>>) -> Option<()> {
+    rounds.as_mut()?.changed().await.ok()
+}
+
+async fn next_ingress_batch(
+    batches: &mut Option<broadcast::Receiver<Arc<ingress::Batch>>>,
+) -> Option<Trigger> {
+    match batches.as_mut()?.recv().await {
+        Ok(batch) => Some(Trigger::Ingress(batch)),
+        Err(RecvError::Lagged(_)) => Some(Trigger::MissedIngress),
+        Err(RecvError::Closed) => None,
+    }
+}
