@@ -275,7 +275,17 @@ fn address(pod: &Object) -> Arc<PodEndpoint> {
 
 /// The policies that an agent has been sent.
 #[derive(Default)]
-pub(crate) struct SentPolicies(BTreeMap<Key, Arc<ResolvedPolicy>>);
+pub(crate) struct SentPolicies {
+    policies: PolicySet,
+    /// The `version` of the set from which they were chosen.
+    chosen_from: (usize, u64),
+}
+
+/// The number of policies and their newest revision. It changes whenever a policy is created, edited or deleted.
+fn version(all: &PolicySet) -> (usize, u64) {
+    let revisions = all.values().map(|policy| policy.object.revision);
+    (all.len(), revisions.max().unwrap_or(0))
+}
 
 impl SentPolicies {
     /// Records the policies that select a pod on the node as sent, and returns the changes that lead to them.
@@ -285,7 +295,8 @@ impl SentPolicies {
         snapshot: &Snapshot,
         node: &str,
     ) -> Vec<AssignmentChange> {
-        if all.is_empty() && self.0.is_empty() {
+        self.chosen_from = version(all);
+        if all.is_empty() && self.policies.is_empty() {
             return Vec::new();
         }
         let pods = snapshot.by_field(PODS, "spec.nodeName", node);
@@ -299,15 +310,31 @@ impl SentPolicies {
             .filter(selects_local_pod)
             .map(|(key, policy)| (key.clone(), Arc::clone(policy)))
             .collect();
-        let mut changes = removals(self.0.keys(), &desired, snapshot.revision());
+        let mut changes = removals(self.policies.keys(), &desired, snapshot.revision());
         for (key, policy) in &desired {
-            let sent = self.0.get(key);
+            let sent = self.policies.get(key);
             if !sent.is_some_and(|sent| Arc::ptr_eq(sent, policy)) {
                 changes.push(change(&policy.object, policy.json.clone()));
             }
         }
-        self.0 = desired;
+        self.policies = desired;
         changes
+    }
+
+    /// Like [`Self::diff`] for a node whose pods are the same, without matching selectors. Returns `None` and records nothing if
+    /// more than the addresses of peers may have changed.
+    pub(crate) fn diff_peers(&mut self, all: &PolicySet) -> Option<Vec<AssignmentChange>> {
+        if self.chosen_from != version(all) {
+            return None;
+        }
+        let mut changes = Vec::new();
+        for (key, sent) in &mut self.policies {
+            if let Some(policy) = all.get(key).filter(|policy| !Arc::ptr_eq(policy, sent)) {
+                changes.push(change(&policy.object, policy.json.clone()));
+                *sent = Arc::clone(policy);
+            }
+        }
+        Some(changes)
     }
 }
 

@@ -150,7 +150,11 @@ impl Assigner {
                 if !self.policies.has_changed().unwrap_or(false) {
                     return;
                 }
-                self.diff_policies(&self.replica.snapshot())
+                let resolved = Arc::clone(&self.policies.borrow_and_update());
+                match self.sent_policies.diff_peers(&resolved) {
+                    Some(changes) => changes,
+                    None => self.diff_everything(&self.replica.snapshot()),
+                }
             }
             Trigger::Ingress(batch) => {
                 if self.ingress_revision >= Some(batch.revision) {
@@ -296,17 +300,13 @@ impl Assigner {
 
     /// The changes of the node's own objects. Policies, labels and taints come before the pods that they affect.
     fn diff_everything(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
-        let mut changes = self.diff_policies(snapshot);
+        let resolved = Arc::clone(&self.policies.borrow_and_update());
+        let mut changes = self.sent_policies.diff(&resolved, snapshot, &self.node);
         changes.extend(self.sent.diff_node(snapshot, &self.node));
         let desired = assignment::node_objects(snapshot, &self.node, &mut self.references);
         changes.extend(self.sent.diff(&desired, snapshot.revision()));
         self.subscribe_to(desired.referenced, snapshot);
         changes
-    }
-
-    fn diff_policies(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
-        let resolved = Arc::clone(&self.policies.borrow_and_update());
-        self.sent_policies.diff(&resolved, snapshot, &self.node)
     }
 
     /// Subscribes to exactly these objects, and to their changes since `snapshot`.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures::FutureExt as _;
 use kontiki_base::random::{Random, SeededRandom};
+use kontiki_base::resources::NETWORK_POLICIES;
 use kontiki_feed::{FeedPosition, Mirror, Tracker};
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::{Assignment, AssignmentChange};
@@ -350,6 +351,34 @@ async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
     assert_eq!(names(&agent.assignment().await), ["services/web"]);
     agent.expect(&["pods/client"]).await;
     assert!(!rounds[0].has_changed().unwrap(), "no round was needed");
+}
+
+#[tokio::test]
+async fn new_peer_of_a_policy_travels_as_a_patch() {
+    let cluster = TestCluster::new();
+    let put_pod = |node: &str, number: u32| {
+        let pod = json!({
+            "spec": {"nodeName": node, "containers": [{"name": "c"}]},
+            "status": {"phase": "Running", "podIP": format!("10.244.0.{number}")},
+        });
+        cluster.put("pods", "default", &format!("p{number}"), pod);
+    };
+    put_pod("n1", 1);
+    (2..100).for_each(|number| put_pod("n2", number));
+    let mut node = Node::default();
+    let (mut agent, _) = node.connect(&cluster.replica(1), Form::Compact).await;
+    let spec = json!({"podSelector": {}, "ingress": [{"from": [{"podSelector": {}}]}]});
+    cluster.put(NETWORK_POLICIES, "default", "all", json!({"spec": spec}));
+    node.receive(agent.assignment().await);
+
+    put_pod("n2", 100);
+    let message = agent.assignment().await;
+    assert_eq!(names(&message), ["patches.feed/all"]);
+    assert!(message.encoded_len() < 200);
+    node.receive(message);
+    let policy = node.get(NETWORK_POLICIES, "all").unwrap();
+    let peers = policy["ingress"][0]["peers"]["pods"].as_array().unwrap();
+    assert_eq!((peers.len(), &peers[99]), (100, &json!("10.244.0.100")));
 }
 
 #[test]
