@@ -176,7 +176,8 @@ impl Connection {
         success_body(path, response)
     }
 
-    async fn request(
+    /// Like `send_with`, but returns the response before its body is read.
+    pub async fn request(
         &mut self,
         method: &str,
         path: &str,
