@@ -1,5 +1,6 @@
 //! Runs each `kontiki bench` benchmark on 200 hollow nodes and checks that its report is complete, but not how good the
-//! results are. `pod-start` (needs Docker) and `services` (needs root) are left out.
+//! results are. `pod-start` (needs Docker) and `services` (needs root) are left out. The benchmarks that simulate their own nodes
+//! run on a cluster without others.
 
 use std::process::{Command, Stdio};
 
@@ -66,6 +67,96 @@ fn check_spreads(rows: &Value) {
     }
 }
 
+fn figure(report: &Value, row: &str, key: &str) -> f64 {
+    let median = report["figures"][row][key]["median"].as_f64();
+    median.unwrap_or_else(|| panic!("{row} has no {key}: {report:#}"))
+}
+
+/// Runs a benchmark that must succeed, and returns its report.
+fn run_bench(cluster: &LocalCluster, args: &str) -> Value {
+    let data_dir = cluster.layout.dir().to_str().unwrap();
+    let mut words = vec!["bench", "--json", "--data-dir", data_dir];
+    words.extend(args.split_whitespace());
+    let output = cluster.kontiki(&words);
+    let progress = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{args}: {progress}");
+    let report: Value = serde_json::from_slice(&output.stdout).unwrap();
+    assert!(report["firstFailure"].is_null(), "{report:#}\n{progress}");
+    check_spreads(&report["figures"]);
+    check_spreads(&report["processes"]);
+    report
+}
+
+/// The number of objects of a core resource in the whole cluster.
+async fn count_objects(cluster: &LocalCluster, resource: &str) -> usize {
+    let path = format!("/api/v1/{resource}");
+    let list = cluster.client().get(&path).await.unwrap().json().unwrap();
+    list["items"].as_array().unwrap().len()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_benchmark_rolls_out_survives_a_kill_and_cleans_up() {
+    let cluster = LocalCluster::up(3, 0);
+    let report = run_bench(
+        &cluster,
+        "cluster --nodes 6 --count 40 --deployments 4 --services 4 --policies 2 --informers 3 --rate 5 --duration 2",
+    );
+    let endpoints = |key| figure(&report, "ready to endpoint on the last node", key);
+    assert!(endpoints("count") > endpoints("missed"), "{report:#}");
+    for (row, key) in [
+        ("starts", "count"),
+        ("traffic", "storedEvents"),
+        ("traffic", "informerEvents"),
+        ("traffic", "tokens"),
+        ("memory of server-3", "residentBytes"),
+        ("killed leader", "allNodesSyncedSeconds"),
+    ] {
+        assert!(figure(&report, row, key) > 0.0, "{key}: {report:#}");
+    }
+    assert_eq!(count_objects(&cluster, "nodes").await, 0);
+    assert_eq!(count_objects(&cluster, "pods").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn election_benchmark_waits_for_a_binding_and_can_keep_its_objects() {
+    let cluster = LocalCluster::up(3, 0);
+    let report = run_bench(&cluster, "election --count 30 --nodes 2 --samples 1 --keep");
+    let n_rounds = figure(&report, "new leader to the first binding", "count");
+    assert_eq!(n_rounds, 1.0);
+    assert_eq!(count_objects(&cluster, "nodes").await, 2);
+    assert_eq!(count_objects(&cluster, "pods").await, 31);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn growth_benchmark_compares_two_sizes() {
+    let cluster = LocalCluster::up(1, 0);
+    let report = run_bench(
+        &cluster,
+        "growth --count 30 --deployments 10 --policies 2 --samples 2",
+    );
+    assert_eq!(figure(&report, "small", "deployments"), 1.0);
+    assert_eq!(figure(&report, "large", "pods"), 30.0);
+    for operation in ["pod's labels", "new Service", "new node"] {
+        assert!(figure(&report, operation, "cpuRatio") > 0.0);
+    }
+    assert_eq!(count_objects(&cluster, "nodes").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn benchmarks_of_pods_bring_their_own_nodes() {
+    let cluster = LocalCluster::up(1, 0);
+    let running = run_bench(&cluster, "running --count 10 --nodes 3 --connections 2");
+    assert_eq!(figure(&running, "running", "count"), 10.0);
+    assert!(figure(&running, "events", "stored") > 0.0);
+    let rollout = run_bench(&cluster, "rollout --count 10 --nodes 3");
+    assert!(figure(&rollout, "rolling update", "podsPerSecond") > 0.0);
+    let memory = run_bench(&cluster, "memory --count 10 --nodes 3");
+    assert!(figure(&memory, "leader", "bytesPerBoundPod").is_finite());
+    assert_eq!(count_objects(&cluster, "nodes").await, 0);
+    let error = cluster.run_err(&["bench", "get", "--nodes", "3"]);
+    assert!(error.contains("does not take --nodes"), "{error}");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn every_benchmark_reports_figures_processes_and_settings() {
     let cluster = LocalCluster::up(3, 0);
@@ -106,6 +197,9 @@ async fn every_benchmark_reports_figures_processes_and_settings() {
         let names: Vec<&String> = processes.as_object().unwrap().keys().collect();
         let has = |suffix: &str| names.iter().any(|name| name.ends_with(suffix));
         assert!(has("client"), "{name}: {names:?}");
+        if *name == "list" {
+            assert!(figure(&report, "protobuf: per pod", "p50Us") > 0.0);
+        }
         if *name != "schedule" {
             assert!(has("server-1") && has("test"), "{name}: {names:?}");
             assert!(figures["disk"]["syncsPerSecond"].is_object(), "{figures:#}");

@@ -5,16 +5,21 @@
 extern crate kontiki_io;
 
 pub use disk::syncs_per_s;
-pub use params::{Bench, BenchParams, InProcess};
+pub use params::{Bench, BenchParams, InProcess, Scale};
 pub use report::{Report, Results};
 pub use usage::{Processes, named_process};
 
+mod cluster;
 mod create_pods;
 mod disk;
+mod election;
+mod events;
 mod failover;
 mod get;
+mod growth;
 mod heartbeat;
 mod idle;
+mod informer;
 mod list;
 mod load;
 mod memory;
@@ -23,16 +28,21 @@ mod operations;
 mod overload;
 mod params;
 mod pod_start;
+mod progress;
 mod raft;
+mod replicas;
 mod report;
 mod rollout;
 mod running;
 mod schedule;
 mod services;
+mod simulated;
+mod task;
 mod transfer;
 mod update_status;
 mod usage;
 mod watch;
+mod workloads;
 
 pub const BENCHES: &[Bench] = &[
     create_pods::BENCH,
@@ -50,6 +60,9 @@ pub const BENCHES: &[Bench] = &[
     heartbeat::BENCH,
     overload::BENCH,
     transfer::BENCH,
+    cluster::BENCH,
+    election::BENCH,
+    growth::BENCH,
 ];
 
 pub const IN_PROCESS: &[InProcess] = &[schedule::BENCH, services::BENCH];

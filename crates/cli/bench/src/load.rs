@@ -6,23 +6,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use futures::future::try_join_all;
+use kontiki_base::backoff::Backoff;
+use kontiki_base::random::SystemRandom;
+use kontiki_client::https::Response;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::operations::{RequestFn, run_closed_loop, workers};
+use super::operations::{RequestFn, Worker, run_closed_loop, workers};
 use super::params::BenchParams;
 use super::report::Results;
 
 /// How long to wait for the namespace of a previous run to terminate.
 const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Marks the namespaces that a benchmark created. No other namespace is ever deleted.
-const OWNER_LABEL: &str = "kontiki.io/bench";
+/// Marks the namespaces and nodes that a benchmark created. No others are ever deleted.
+pub const OWNER_LABEL: &str = "kontiki.io/bench";
 /// Concurrent connections of `fill`.
 const FILL_CONNECTIONS: usize = 64;
+/// Attempts of a request that is not measured, and the time limit of each.
+const ATTEMPTS: usize = 8;
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(90);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 
 /// Runs `load.count` operations over `load.connections` connections.
 pub async fn run(load: &BenchParams, request: Arc<RequestFn>) -> Result<Results> {
@@ -35,27 +42,57 @@ pub async fn run(load: &BenchParams, request: Arc<RequestFn>) -> Result<Results>
         .with_failure(outcome.first_failure))
 }
 
-/// Creates the objects that a benchmark needs, without measuring. Stops at the first failure.
+/// Creates the objects that a benchmark needs, without measuring. Stops at the first lasting failure.
 pub async fn fill(load: &BenchParams, range: Range<usize>, request: Arc<RequestFn>) -> Result<()> {
     let next = AtomicUsize::new(range.start);
     let worker = |_| async {
-        let mut connection = load.client.connect().await?;
+        let mut worker = Worker::open(load.client.clone()).await?;
         loop {
             let idx = next.fetch_add(1, Ordering::Relaxed);
             if idx >= range.end {
                 return anyhow::Ok(());
             }
             let (_, path, body) = request(idx);
-            connection.create(&path, body).await?;
+            let response = send_with_retries(&mut worker, "POST", &path, body).await?;
+            response.check_created()?;
         }
     };
     try_join_all((0..FILL_CONNECTIONS).map(worker)).await?;
     Ok(())
 }
 
+/// Repeats a request while the server is overloaded or unreachable, so that one failure does not end a long benchmark.
+pub async fn send_with_retries(
+    worker: &mut Worker,
+    method: &str,
+    path: &str,
+    body: Bytes,
+) -> Result<Response> {
+    let (mut backoff, mut n_attempts) = (RETRY, 0);
+    loop {
+        let response = timeout(ATTEMPT_TIMEOUT, worker.send(method, path, body.clone())).await;
+        let response = response.context("timed out").flatten();
+        let is_final = matches!(&response, Ok(it) if it.code != 429 && it.code < 500);
+        n_attempts += 1;
+        if is_final || n_attempts == ATTEMPTS {
+            return response.with_context(|| format!("{method} {path} failed"));
+        }
+        sleep(backoff.next_delay(&SystemRandom)).await;
+    }
+}
+
+/// Creates a namespace in which pods can be created, even if the server runs without controllers.
+pub async fn create_namespace(load: &BenchParams, name: &str) -> Result<()> {
+    create_or_reuse(load, name).await?;
+    let account =
+        json!({ "apiVersion": "v1", "kind": "ServiceAccount", "metadata": { "name": "default" } });
+    let path = format!("/api/v1/namespaces/{name}/serviceaccounts");
+    let mut connection = load.client.connect().await?;
+    connection.create(&path, json_bytes(&account)).await
+}
+
 /// Creates the namespace, or reuses that of a previous run. Waits if it is still terminating.
-pub async fn create_namespace(load: &BenchParams) -> Result<()> {
-    let name = &load.namespace;
+async fn create_or_reuse(load: &BenchParams, name: &str) -> Result<()> {
     let body = json!({
         "apiVersion": "v1", "kind": "Namespace",
         "metadata": { "name": name, "labels": { OWNER_LABEL: "" } },
@@ -88,11 +125,34 @@ pub async fn create_namespace(load: &BenchParams) -> Result<()> {
     }
 }
 
-pub async fn delete_namespace(load: &BenchParams) -> Result<()> {
-    let path = format!("/api/v1/namespaces/{}", load.namespace);
-    let mut connection = load.client.connect().await?;
-    let response = connection.send("DELETE", &path, Bytes::new()).await?;
-    response.check()
+/// Starts the deletion of a namespace. Without controllers it would terminate forever, so it is only emptied then.
+pub async fn delete_namespace(load: &BenchParams, name: &str) -> Result<()> {
+    let mut worker = Worker::open(load.client.clone()).await?;
+    // Only a controller creates this account.
+    let account = "/api/v1/namespaces/default/serviceaccounts/default";
+    let account = send_with_retries(&mut worker, "GET", account, Bytes::new()).await?;
+    let namespace = format!("/api/v1/namespaces/{name}");
+    let paths = if account.code == 404 {
+        vec![
+            format!("{namespace}/pods"),
+            format!("{namespace}/configmaps"),
+        ]
+    } else {
+        vec![namespace]
+    };
+    for path in paths {
+        let response = send_with_retries(&mut worker, "DELETE", &path, Bytes::new()).await?;
+        response.check()?;
+    }
+    Ok(())
+}
+
+/// Whether a namespace exists and was created by a benchmark.
+pub async fn owns_namespace(load: &BenchParams, name: &str) -> Result<bool> {
+    let mut worker = Worker::open(load.client.clone()).await?;
+    let path = format!("/api/v1/namespaces/{name}");
+    let found = send_with_retries(&mut worker, "GET", &path, Bytes::new()).await?;
+    Ok(found.code != 404 && !found.json()?["metadata"]["labels"][OWNER_LABEL].is_null())
 }
 
 pub fn json_bytes(value: &serde_json::Value) -> Bytes {

@@ -1,5 +1,5 @@
 //! Resident memory per stored pod on each replica. It measures the growth from half of the pods to all of them, which excludes
-//! the server's fixed overhead.
+//! the server's fixed overhead. With `--nodes`, the pods are bound and running, which costs more, above all on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,13 @@ use tokio::time::sleep;
 use super::load::{self, json_bytes};
 use super::operations::RequestFn;
 use super::params::{Bench, BenchParams};
+use super::replicas::Replicas;
 use super::report::Results;
+use super::simulated::{Behaviour, node_name};
 
 /// `--count` is the number of pods.
-pub const BENCH: Bench = Bench::new("memory", 100_000, |load| Box::pin(run_bench(load)));
+pub const BENCH: Bench = Bench::new("memory", 100_000, |load| Box::pin(run_bench(load)))
+    .with_nodes(Behaviour::WithoutEvents);
 
 /// The target size of a pod in the server's response.
 const POD_BYTES: usize = 2500;
@@ -26,21 +29,40 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let path = load.path("pods");
     let padding = padding(load, &path).await?;
     let creating = path.clone();
-    let request = move |idx: usize| ("POST", creating.clone(), json_bytes(&pod(idx, padding)));
+    let (owner, n_nodes) = (load.namespace.clone(), load.scale.nodes);
+    let request = move |idx: usize| {
+        let mut pod = pod(idx, padding);
+        if let Some(n_nodes) = n_nodes {
+            pod["spec"]["nodeName"] = node_name(&owner, idx % n_nodes).into();
+        }
+        ("POST", creating.clone(), json_bytes(&pod))
+    };
     let request: Arc<RequestFn> = Arc::new(request);
     let half = load.count / 2;
     ensure!(half > 0, "--count must be at least 2");
     load::fill(load, 0..half, request.clone()).await?;
-    sleep(SETTLE_TIME).await;
+    settle(SETTLE_TIME, load.count).await;
     let meter = load.processes.meter();
     load::fill(load, half..load.count, request).await?;
-    sleep(SETTLE_TIME).await;
+    settle(SETTLE_TIME, load.count).await;
     let n_pods = load.count - half;
     let results = meter.finish(n_pods);
     let stored = load.client.get(&format!("{path}/bench-0")).await?;
     let pod_bytes = stored.body.len() as f64;
     let row = vec![("count", n_pods as f64), ("podBytes", pod_bytes)];
-    Ok(results.with("pods", row))
+    let results = results.with("pods", row);
+    if n_nodes.is_none() || load.processes.local.is_none() {
+        return Ok(results);
+    }
+    let replicas = Replicas::discover(&load.client).await?;
+    let leader = replicas.leader().await?.process_name();
+    let bytes = results.sum("bytesPerOperation", |name| name == leader);
+    Ok(results.with("leader", vec![("bytesPerBoundPod", bytes)]))
+}
+
+/// Gives the servers time to release memory. A few pods leave little to release, and are not waited for as long.
+pub async fn settle(limit: Duration, n_pods: usize) {
+    sleep(limit.min(Duration::from_millis(10 * n_pods as u64))).await;
 }
 
 /// The annotation length that pads a pod to `POD_BYTES`.
@@ -53,7 +75,7 @@ async fn padding(load: &BenchParams, path: &str) -> Result<usize> {
     Ok(POD_BYTES.saturating_sub(dry_run.body.len()))
 }
 
-/// A small pod that is never scheduled.
+/// A small pod that no scheduler takes.
 fn pod(idx: usize, padding: usize) -> Value {
     json!({
         "apiVersion": "v1",

@@ -1,11 +1,14 @@
 //! The definition of a benchmark, and the parameters of a run.
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use futures::future::BoxFuture;
 use kontiki_client::https::Client;
 
 use crate::load::{create_namespace, delete_namespace};
+use crate::progress::Progress;
+use crate::replicas::Replicas;
 use crate::report::Results;
+use crate::simulated::{Behaviour, Fleet, Link};
 use crate::usage::Processes;
 
 /// A running benchmark.
@@ -21,6 +24,9 @@ pub struct Bench {
     pub default_connections: usize,
     /// Whether it runs in a temporary namespace.
     has_namespace: bool,
+    /// How the nodes of `--nodes` behave; `None` if it takes none, or starts them itself.
+    nodes: Option<Behaviour>,
+    starts_nodes: bool,
     measure: fn(&BenchParams) -> BenchFuture<'_>,
 }
 
@@ -35,6 +41,8 @@ impl Bench {
             default_count,
             default_connections: CONNECTIONS,
             has_namespace: true,
+            nodes: None,
+            starts_nodes: false,
             measure,
         }
     }
@@ -49,14 +57,56 @@ impl Bench {
         self
     }
 
+    /// With `--nodes`, simulated nodes run next to the benchmark.
+    pub(crate) const fn with_nodes(mut self, behaviour: Behaviour) -> Self {
+        self.nodes = Some(behaviour);
+        self
+    }
+
+    /// The benchmark creates and removes its own nodes and namespaces.
+    pub(crate) const fn with_own_nodes(mut self) -> Self {
+        self.starts_nodes = true;
+        self.without_namespace()
+    }
+
     pub async fn run(&self, load: &BenchParams) -> Result<Results> {
+        ensure!(
+            load.scale.nodes.is_none() || self.nodes.is_some() || self.starts_nodes,
+            "the {} benchmark does not take --nodes",
+            self.name
+        );
         if !self.has_namespace {
             return (self.measure)(load).await;
         }
-        create_namespace(load).await?;
+        create_namespace(load, &load.namespace).await?;
+        if let Some((behaviour, n_nodes)) = self.nodes.zip(load.scale.nodes) {
+            return self.run_with_nodes(load, behaviour, n_nodes).await;
+        }
         let results = (self.measure)(load).await;
-        delete_namespace(load).await?;
+        if !load.keeps_objects {
+            delete_namespace(load, &load.namespace).await?;
+        }
         results
+    }
+
+    async fn run_with_nodes(
+        &self,
+        load: &BenchParams,
+        behaviour: Behaviour,
+        n_nodes: usize,
+    ) -> Result<Results> {
+        let replicas = Replicas::discover(&load.client).await?;
+        let fleet = Fleet::new(load, &replicas, load.count.div_ceil(n_nodes))?;
+        fleet.set_behaviour(behaviour);
+        let progress = Progress::new(|| fleet.figures());
+        let results = async {
+            let attaching = fleet.attach(0..n_nodes, Link::Shared);
+            progress.phase("registering nodes", attaching).await?;
+            progress.phase("measuring", (self.measure)(load)).await
+        };
+        let results = results.await;
+        let namespaces = [load.namespace.clone()];
+        fleet.finish(load, &progress, &namespaces, results).await
     }
 }
 
@@ -72,6 +122,21 @@ pub struct InProcess {
 /// Enough connections to saturate a server.
 const CONNECTIONS: usize = 64;
 
+/// The sizes of the benchmarks that build a cluster. Each benchmark has its own defaults.
+#[derive(Debug, Default, Clone, Copy)]
+pub struct Scale {
+    /// Simulated nodes; at least one.
+    pub nodes: Option<usize>,
+    pub deployments: Option<usize>,
+    pub services: Option<usize>,
+    pub policies: Option<usize>,
+    pub informers: Option<usize>,
+    /// Seconds of steady load; at least one.
+    pub duration_s: Option<usize>,
+    /// How often each measured operation is repeated; at least once.
+    pub samples: Option<usize>,
+}
+
 /// The parameters of a benchmark run.
 pub struct BenchParams {
     pub client: Client,
@@ -81,7 +146,10 @@ pub struct BenchParams {
     pub count: usize,
     /// Operations per second; `None` for as fast as possible.
     pub rate: Option<u32>,
+    pub scale: Scale,
     pub namespace: String,
+    /// Whether the clean-up is skipped.
+    pub keeps_objects: bool,
     /// The processes whose CPU time and memory are measured.
     pub processes: Processes,
 }

@@ -1,5 +1,5 @@
 //! The time to scale a Deployment from zero to all replicas available, and to roll out an update. The cluster needs nodes:
-//! `kontiki agent --hollow N` adds some.
+//! `--nodes N` simulates some.
 
 use std::time::Duration;
 
@@ -12,9 +12,11 @@ use tokio::time::{Instant, sleep};
 use super::load::json_bytes;
 use super::params::{Bench, BenchParams};
 use super::report::Results;
+use super::simulated::Behaviour;
 
 /// `--count` is the number of replicas. Each is created twice.
-pub const BENCH: Bench = Bench::new("rollout", 1000, |load| Box::pin(run_bench(load)));
+pub const BENCH: Bench =
+    Bench::new("rollout", 1000, |load| Box::pin(run_bench(load))).with_nodes(Behaviour::Complete);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The benchmark fails if the status does not change for this long.

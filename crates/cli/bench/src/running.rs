@@ -1,5 +1,5 @@
 //! The time from a pod's creation to its binding and to `Running`, as seen on a watch. With `--rate` this is the latency at that
-//! load; without, the cluster's throughput. The cluster needs nodes: `kontiki agent --hollow N` adds some.
+//! load; without, the cluster's throughput. The cluster needs nodes: `--nodes N` simulates some.
 
 use std::slice;
 use std::sync::Arc;
@@ -12,12 +12,15 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::create_pods::{INDEX_PLACEHOLDER, numbered};
+use super::events;
 use super::operations::{run_closed_loop, workers};
 use super::params::{Bench, BenchParams};
 use super::report::{Results, Row, latency_stats};
 use super::rollout::pod_spec;
+use super::simulated::Behaviour;
 
-pub const BENCH: Bench = Bench::new("running", 10_000, |load| Box::pin(run_bench(load)));
+pub const BENCH: Bench =
+    Bench::new("running", 10_000, |load| Box::pin(run_bench(load))).with_nodes(Behaviour::Complete);
 
 /// The benchmark stops waiting for pods after this long without an event.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,23 +37,21 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let mut watching = load.client.connect().await?;
     // A pod's first event is its binding.
     let watch = format!("{pods}?watch=true&fieldSelector=spec.nodeName%21%3D");
-    let mut events = watching.stream(&watch).await?;
+    let mut changes = watching.stream(&watch).await?;
     let workers = workers(slice::from_ref(&load.client), load.connections).await?;
     let pod = pod().to_string();
     let request = move |idx: usize| ("POST", pods.clone(), numbered(&pod, idx));
     let mut seen = PodTimes::none(load.count);
     let meter = load.processes.meter();
     let creating = run_closed_loop(workers, load.count, load.rate, Arc::new(request));
-    let (created, ()) = tokio::try_join!(creating, seen.follow(&mut events))?;
+    let (created, ()) = tokio::try_join!(creating, seen.follow(&mut changes))?;
     let is_any_bound = seen.bound.iter().any(Option::is_some);
     if !is_any_bound {
         created.check()?;
     }
-    ensure!(
-        is_any_bound,
-        "no pod was bound; add nodes with `kontiki agent --hollow N`"
-    );
+    ensure!(is_any_bound, "no pod was bound; add nodes with --nodes N");
     let results = meter.finish(created.done.len());
+    let events = events::of_starts(load, seen.n_running).await?;
     let reached = |instants: &[Option<Instant>]| {
         let created = created.done.iter();
         let reached = created.filter_map(|it| Some((it.due, instants[it.idx]?)));
@@ -60,6 +61,7 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         .with("created", created.row())
         .with("bound", reached(&seen.bound))
         .with("running", reached(&seen.running))
+        .with("events", events)
         .with_failure(created.first_failure))
 }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::report::{Results, Row};
 
@@ -16,6 +16,9 @@ const TICK: Duration = Duration::from_millis(10);
 /// Positions of `utime` and `stime` after the process name.
 const UTIME_IDX: usize = 11;
 const STIME_IDX: usize = 12;
+/// The servers count as quiet if together they use less than a quarter of a core for this long.
+const QUIET_WINDOW: Duration = Duration::from_millis(400);
+const QUIET_TIMEOUT: Duration = Duration::from_secs(180);
 /// The name of this process in reports.
 pub const CLIENT: &str = "client";
 
@@ -72,6 +75,44 @@ impl Processes {
             .filter_map(|process| Some((process.name.clone(), process.pid()?.as_raw())));
         let named = self.named.iter().cloned();
         [own].into_iter().chain(local).chain(named).collect()
+    }
+
+    /// The usage of each process but this one.
+    fn servers(&self) -> impl Iterator<Item = (String, Usage)> {
+        let servers = self.all().into_iter().filter(|(name, _)| name != CLIENT);
+        servers.filter_map(|(name, id)| Some((name, Usage::read(id)?)))
+    }
+
+    /// The resident bytes of each process but this one.
+    pub(crate) fn resident(&self) -> BTreeMap<String, f64> {
+        self.servers()
+            .map(|(name, usage)| (name, usage.resident_bytes as f64))
+            .collect()
+    }
+
+    /// The resident memory of the servers, for a progress message.
+    pub(crate) fn describe_memory(&self) -> String {
+        let resident = self.resident().into_values();
+        let sizes: Vec<_> = resident.map(|it| format!("{:.0}", it / 1e6)).collect();
+        format!("servers' MB: [{}]", sizes.join(", "))
+    }
+
+    /// The CPU time that all processes but this one have used so far.
+    pub(crate) fn server_cpu(&self) -> Duration {
+        self.servers().map(|(_, usage)| usage.cpu).sum()
+    }
+
+    /// Waits until the servers have finished their background work, or for a limited time.
+    pub(crate) async fn wait_until_quiet(&self) {
+        let deadline = Instant::now() + QUIET_TIMEOUT;
+        while Instant::now() < deadline {
+            let before = self.server_cpu();
+            sleep(QUIET_WINDOW).await;
+            if self.server_cpu().saturating_sub(before) < QUIET_WINDOW / 4 {
+                return;
+            }
+        }
+        eprintln!("the servers are still busy after {QUIET_TIMEOUT:?}; continuing anyway");
     }
 
     pub fn meter(&self) -> Meter<'_> {

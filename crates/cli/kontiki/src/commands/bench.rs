@@ -1,11 +1,13 @@
 //! `kontiki bench`: runs a benchmark of the crate `kontiki-bench` and prints its report.
 
+use std::num::NonZeroUsize;
 use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use futures::future::OptionFuture;
 use kontiki_bench::{
-    BENCHES, BenchParams, IN_PROCESS, InProcess, Processes, Report, named_process, syncs_per_s,
+    BENCHES, BenchParams, IN_PROCESS, InProcess, Processes, Report, Scale, named_process,
+    syncs_per_s,
 };
 use kontiki_client::https::Client;
 use kontiki_client::kubeconfig::KubeconfigArgs;
@@ -24,12 +26,12 @@ pub struct Args {
     /// Concurrent connections; for watch, watchers [default: 64; watch: 5000; overload: 200; raft and pod-start: 1]
     #[arg(long)]
     connections: Option<usize>,
-    /// Total operations. For list, memory and rollout: pods. For idle, heartbeat and overload: seconds. For failover and
-    /// transfer: leader changes
+    /// Total operations. For list, memory, rollout, cluster, election and growth: pods. For idle, heartbeat and overload:
+    /// seconds. For failover and transfer: leader changes
     #[arg(long)]
     count: Option<usize>,
     /// Operations per second; latency counts from when each is due [default: unlimited; transfer: 200; overload: three times
-    /// the capacity; watch: 1000 events with field selectors, 200000 deliveries without]
+    /// the capacity; watch: 1000 events with field selectors, 200000 deliveries without; cluster: 100 pod starts]
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
     /// Run N times, and show the median and range of each result
@@ -38,10 +40,14 @@ pub struct Args {
     /// Namespace to use; it is created first and deleted afterwards
     #[arg(long, default_value = "kontiki-bench")]
     namespace: String,
+    /// Skip the clean-up: leave the namespaces and simulated nodes in the cluster
+    #[arg(long, conflicts_with = "repeat")]
+    keep: bool,
     /// A directory on the servers' disk, whose sync rate is added to the report [default: --data-dir, if given]
     #[arg(long)]
     disk: Option<PathBuf>,
-    /// Directory of a `kontiki up` cluster on this machine. Its processes are measured too, and failover kills its leaders
+    /// Directory of a `kontiki up` cluster on this machine. Its processes are measured too, and failover and cluster kill
+    /// its leader
     #[arg(long)]
     data_dir: Option<PathBuf>,
     /// Also measure the CPU time and memory of this process; repeatable
@@ -49,6 +55,49 @@ pub struct Args {
     named: Vec<(String, i32)>,
     #[command(flatten)]
     format: FormatArgs,
+    #[command(flatten)]
+    scale: ScaleArgs,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Sizes")]
+struct ScaleArgs {
+    /// Simulated nodes [default: cluster: 5000; election: one per 100 pods; growth: one per 30 pods; running, rollout and
+    /// memory: none]
+    #[arg(long, value_name = "N")]
+    nodes: Option<NonZeroUsize>,
+    /// Deployments that own the pods, for cluster and growth [default: one per 15 pods]
+    #[arg(long, value_name = "N")]
+    deployments: Option<NonZeroUsize>,
+    /// Services [default: cluster: 10000; growth: one per Deployment]
+    #[arg(long, value_name = "N")]
+    services: Option<usize>,
+    /// NetworkPolicies [default: cluster: 500; growth: 100]
+    #[arg(long, value_name = "N")]
+    policies: Option<usize>,
+    /// Protobuf informers of all pods, for cluster [default: 10]
+    #[arg(long, value_name = "N")]
+    informers: Option<usize>,
+    /// Duration of the steady rollouts of cluster [default: 600]
+    #[arg(long, value_name = "SECONDS")]
+    duration: Option<NonZeroUsize>,
+    /// Repetitions of each measured operation [default: election: 3; growth: 200]
+    #[arg(long, value_name = "N")]
+    samples: Option<NonZeroUsize>,
+}
+
+impl From<ScaleArgs> for Scale {
+    fn from(args: ScaleArgs) -> Self {
+        Self {
+            nodes: args.nodes.map(NonZeroUsize::get),
+            deployments: args.deployments.map(NonZeroUsize::get),
+            services: args.services,
+            policies: args.policies,
+            informers: args.informers,
+            duration_s: args.duration.map(NonZeroUsize::get),
+            samples: args.samples.map(NonZeroUsize::get),
+        }
+    }
 }
 
 fn names() -> impl Iterator<Item = &'static str> {
@@ -93,7 +142,9 @@ async fn against_cluster(args: Args) -> Result<Report> {
         connections: args.connections.unwrap_or(bench.default_connections).max(1),
         count: args.count.unwrap_or(bench.default_count).max(1),
         rate: args.rate,
+        scale: args.scale.into(),
         namespace: args.namespace,
+        keeps_objects: args.keep,
         processes: Processes {
             local,
             named: args.named,
@@ -107,6 +158,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
         "connections": load.connections,
         "count": load.count,
         "rate": load.rate,
+        "nodes": load.scale.nodes,
     });
     let mut runs = Vec::new();
     for _ in 0..args.repeat {

@@ -1,0 +1,323 @@
+//! A realistic cluster under steady rollouts, and its recovery from the loss of the leader. Needs a cluster of `kontiki up`
+//! without nodes.
+//!
+//! The pods are started before there are Services, under nodes that share connections and ask for no network. Only then do the
+//! nodes connect as real ones do, because otherwise each of them would receive every single start.
+
+mod memory;
+mod recovery;
+mod rollouts;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use kontiki_local::layout::Layout;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use self::memory::Trend;
+use self::rollouts::Rollouts;
+use crate::informer::{self, InformerCounters};
+use crate::memory::settle;
+use crate::params::{Bench, BenchParams};
+use crate::progress::{Progress, drain, wait_for};
+use crate::replicas::Replicas;
+use crate::report::{Results, Row};
+use crate::simulated::{Behaviour, Fleet, Link, wait_until_running};
+use crate::workloads::{PODS_PER_DEPLOYMENT, Workloads};
+use crate::{events, simulated};
+
+/// `--count` is the number of pods.
+pub const BENCH: Bench =
+    Bench::new("cluster", 150_000, |load| Box::pin(run_bench(load))).with_own_nodes();
+
+const NODES: usize = 5000;
+const SERVICES: usize = 10_000;
+const POLICIES: usize = 500;
+const INFORMERS: usize = 10;
+const STARTS_PER_SECOND: u32 = 100;
+const DURATION_S: usize = 600;
+const APPS_PER_NAMESPACE: usize = 100;
+/// Samples of the replicas' memory and term during the steady rollouts.
+const SAMPLES: u32 = 120;
+/// After the last rollout, what is still missing counts as lost once nothing has arrived for this long.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// Time for the allocator to release memory. Nodes have no session for this long, so together with a heartbeat period it must
+/// stay well below their grace period of 40 s.
+const SETTLE_TIME: Duration = Duration::from_secs(12);
+
+struct Cluster<'a> {
+    load: &'a BenchParams,
+    layout: &'a Layout,
+    replicas: Replicas,
+    workloads: Workloads,
+    n_nodes: usize,
+    n_informers: usize,
+    duration: Duration,
+    fleet: Fleet,
+    informers: Arc<InformerCounters>,
+    n_elections: AtomicU64,
+    /// Events of starts and stops that have been stored since the rollouts began.
+    n_stored_events: Arc<AtomicU64>,
+}
+
+async fn run_bench(load: &BenchParams) -> Result<Results> {
+    let cluster = Cluster::new(load).await?;
+    let progress = Progress::new(|| cluster.figures());
+    let results = cluster.run(&progress).await;
+    let (fleet, namespaces) = (&cluster.fleet, cluster.workloads.namespaces());
+    fleet.finish(load, &progress, &namespaces, results).await
+}
+
+impl<'a> Cluster<'a> {
+    async fn new(load: &'a BenchParams) -> Result<Self> {
+        let layout = load.processes.local.as_ref();
+        let layout = layout
+            .context("the cluster benchmark needs the --data-dir of a `kontiki up` cluster")?;
+        let replicas = Replicas::discover(&load.client).await?;
+        ensure!(
+            replicas.all().len() >= 3,
+            "the cluster benchmark needs at least 3 replicas"
+        );
+        let (scale, n_pods) = (load.scale, load.count);
+        let n_nodes = scale.nodes.unwrap_or(NODES);
+        simulated::raise_file_limit(n_nodes)?;
+        let n_apps = scale.deployments.unwrap_or(n_pods / PODS_PER_DEPLOYMENT);
+        Ok(Self {
+            load,
+            layout,
+            workloads: Workloads {
+                prefix: load.namespace.clone(),
+                apps_per_namespace: APPS_PER_NAMESPACE,
+                n_pods,
+                n_apps: n_apps.clamp(1, n_pods),
+                n_services: scale.services.unwrap_or(SERVICES),
+                n_policies: scale.policies.unwrap_or(POLICIES),
+            },
+            n_nodes,
+            n_informers: scale.informers.unwrap_or(INFORMERS),
+            duration: Duration::from_secs(scale.duration_s.unwrap_or(DURATION_S) as u64),
+            fleet: Fleet::new(load, &replicas, n_pods.div_ceil(n_nodes))?,
+            replicas,
+            informers: Arc::default(),
+            n_elections: AtomicU64::default(),
+            n_stored_events: Arc::default(),
+        })
+    }
+
+    fn figures(&self) -> String {
+        format!(
+            "{}; {} informers, {} relists; {} elections; {} Events stored; {}",
+            self.fleet.figures(),
+            read(&self.informers.n_synced),
+            read(&self.informers.n_relists),
+            read(&self.n_elections),
+            read(&self.n_stored_events),
+            self.load.processes.describe_memory(),
+        )
+    }
+
+    async fn run(&self, progress: &Progress<'_>) -> Result<Results> {
+        let started = Instant::now();
+        let per_pod = self.start_pods(progress).await?;
+        progress.print(&format!("memory per bound pod: {per_pod:.0?}"));
+        let creating = self.create_network();
+        let name = "creating Services and NetworkPolicies";
+        progress.phase(name, creating).await?;
+        let per_session = self.connect_nodes(progress).await?;
+        progress.print(&format!("memory per session: {per_session:.0?}"));
+        let servers = self.replicas.clients();
+        let _informers = informer::start(&servers, self.n_informers, &self.informers);
+        let n_synced = || async { Ok(read(&self.informers.n_synced)) };
+        let syncing = wait_for("synced informers", self.n_informers as u64, n_synced);
+        progress.phase("starting informers", syncing).await?;
+        let set_up = vec![("seconds", started.elapsed().as_secs_f64())];
+
+        self.fleet.set_behaviour(Behaviour::Complete);
+        let rate = self.load.rate.unwrap_or(STARTS_PER_SECOND);
+        let rollouts = Rollouts::new(self.load, &self.workloads, rate);
+        let results = progress
+            .phase("rolling out", self.roll_out(progress, &rollouts))
+            .await?
+            .with("size", self.size())
+            .with("set-up", set_up)
+            .with("memory per bound pod", per_pod)
+            .with("memory per session", per_session);
+        // The figures so far are worth reporting even if the cluster does not recover.
+        Ok(match self.kill_leader(progress, &rollouts).await {
+            Ok(row) => results.with("killed leader", row),
+            Err(error) => results.with_failure(Some(format!("{error:#}"))),
+        })
+    }
+
+    fn size(&self) -> Row {
+        vec![
+            ("nodes", self.n_nodes as f64),
+            ("pods", self.workloads.n_pods as f64),
+            ("deployments", self.workloads.n_apps as f64),
+            ("services", self.workloads.n_services as f64),
+            ("policies", self.workloads.n_policies as f64),
+            ("informers", self.n_informers as f64),
+        ]
+    }
+
+    /// The memory of each replica once it is idle.
+    async fn settled_memory(&self) -> memory::Sample {
+        settle(SETTLE_TIME, self.workloads.n_pods).await;
+        self.memory()
+    }
+
+    fn memory(&self) -> memory::Sample {
+        let resident = self.load.processes.resident();
+        let replicas = self.replicas.all().iter();
+        replicas
+            .filter_map(|replica| {
+                let name = replica.process_name();
+                let bytes = *resident.get(&name)?;
+                Some((name, bytes))
+            })
+            .collect()
+    }
+
+    /// Returns the memory per pod, with its share of Deployments, Events and history.
+    async fn start_pods(&self, progress: &Progress<'_>) -> Result<Row> {
+        let (load, workloads) = (self.load, &self.workloads);
+        self.fleet.set_behaviour(Behaviour::WithoutEvents);
+        let attaching = self.fleet.attach(0..self.n_nodes, Link::Shared);
+        progress.phase("registering nodes", attaching).await?;
+        let before = self.memory();
+        let starting = async {
+            workloads.create_namespaces(load).await?;
+            workloads
+                .create_deployments(load, 0..workloads.n_apps)
+                .await?;
+            wait_until_running(load, &self.fleet, workloads.n_pods).await?;
+            load.processes.wait_until_quiet().await;
+            Ok(self.settled_memory().await)
+        };
+        let after = progress.phase("starting pods", starting).await?;
+        let mut growth = memory::growth(&before, &after);
+        let leader = self.replicas.leader().await?.process_name();
+        let on_leader = growth.remove(&leader).unwrap_or_default();
+        let on_follower = growth.values().sum::<f64>() / growth.len().max(1) as f64;
+        let n_pods = workloads.n_pods as f64;
+        Ok(vec![
+            ("leaderBytes", on_leader / n_pods),
+            ("followerBytes", on_follower / n_pods),
+        ])
+    }
+
+    async fn create_network(&self) -> Result<()> {
+        let (load, workloads) = (self.load, &self.workloads);
+        workloads
+            .create_services(load, 0..workloads.n_services)
+            .await?;
+        workloads
+            .create_policies(load, 0..workloads.n_policies)
+            .await?;
+        load.processes.wait_until_quiet().await;
+        Ok(())
+    }
+
+    /// Gives each node its own connection. Returns the memory per session, compared with having no sessions at all.
+    async fn connect_nodes(&self, progress: &Progress<'_>) -> Result<Row> {
+        let detaching = async {
+            self.fleet.detach().await;
+            let before = self.settled_memory().await;
+            // Real sessions may take longer to open than the nodes' grace period, so cheap ones bridge the time.
+            self.fleet.attach(0..self.n_nodes, Link::Shared).await?;
+            Ok(before)
+        };
+        let before = progress
+            .phase("measuring without sessions", detaching)
+            .await?;
+        let connecting = async {
+            self.fleet.attach(0..self.n_nodes, Link::Real).await?;
+            Ok(self.settled_memory().await)
+        };
+        let after = progress.phase("connecting nodes", connecting).await?;
+        let growth: f64 = memory::growth(&before, &after).values().sum();
+        Ok(vec![("bytes", growth / self.n_nodes as f64)])
+    }
+
+    /// Runs the steady rollouts, and waits for their last effects.
+    async fn roll_out(&self, progress: &Progress<'_>, rollouts: &Rollouts<'_>) -> Result<Results> {
+        let _counting = events::count_new(&self.load.client, &self.n_stored_events).await?;
+        let nodes = self.fleet.counters();
+        let (n_started, n_lost) = (read(&nodes.n_started), read(&nodes.n_lost_sessions));
+        let n_starts = || read(&nodes.n_started) - n_started;
+        let term = self.replicas.term().await?;
+        let meter = self.load.processes.meter();
+        self.fleet.propagation().enable(self.n_nodes);
+        let trend = tokio::select! {
+            Err(error) = rollouts.run() => return Err(error),
+            trend = self.sample(term) => trend,
+        };
+        let n_in_time = n_starts();
+        let mut results = meter.finish(n_in_time as usize);
+        let n_unfinished = drain(PATIENCE, || {
+            rollouts.n_requested().saturating_sub(n_starts())
+        })
+        .await;
+        // The scheduler adds one Event for each start.
+        let n_reported = || read(&nodes.n_events) + n_starts();
+        let n_stored = || read(&self.n_stored_events);
+        let n_dropped = drain(PATIENCE, || n_reported().saturating_sub(n_stored())).await;
+        let endpoints = self.fleet.propagation().finish(PATIENCE).await;
+        let n_elections = self.replicas.term().await?.saturating_sub(term);
+        let seconds = self.duration.as_secs_f64();
+        let starts = vec![
+            ("seconds", seconds),
+            ("count", n_starts() as f64),
+            ("perSecond", n_in_time as f64 / seconds),
+            ("unfinished", n_unfinished as f64),
+        ];
+        let disruptions = vec![
+            ("relists", read(&self.informers.n_relists) as f64),
+            (
+                "lostSessions",
+                (read(&nodes.n_lost_sessions) - n_lost) as f64,
+            ),
+            ("elections", n_elections as f64),
+            ("droppedEvents", n_dropped as f64),
+        ];
+        let traffic = vec![
+            ("storedEvents", n_stored() as f64),
+            ("informerEvents", read(&self.informers.n_events) as f64),
+            ("tokens", read(&nodes.n_tokens) as f64),
+        ];
+        progress.print(&format!("starts: {starts:.1?}; {disruptions:.0?}"));
+        for (name, row) in trend.rows() {
+            progress.print(&format!("memory of {name}: {row:.0?}"));
+            results = results.with(format!("memory of {name}"), row);
+        }
+        Ok(results
+            .with("starts", starts)
+            .with("disruptions", disruptions)
+            .with("traffic", traffic)
+            .with("ready to endpoint on the last node", endpoints))
+    }
+
+    /// Samples the replicas until the duration is over.
+    async fn sample(&self, first_term: u64) -> Trend {
+        let (started, mut trend) = (Instant::now(), Trend::default());
+        let n_samples = SAMPLES.min(self.duration.as_secs() as u32);
+        trend.record(Duration::ZERO, self.memory());
+        for idx in 1..=n_samples {
+            // A replica that is slow to respond must not prolong the rollouts.
+            let due = started + self.duration * idx / n_samples;
+            if let Ok(Ok(term)) = timeout_at(due, self.replicas.term()).await {
+                self.n_elections
+                    .store(term.saturating_sub(first_term), Ordering::Relaxed);
+            }
+            sleep_until(due).await;
+            trend.record(started.elapsed(), self.memory());
+        }
+        trend
+    }
+}
+
+fn read(counter: &AtomicU64) -> u64 {
+    counter.load(Ordering::Relaxed)
+}

@@ -1,0 +1,76 @@
+//! The last phase: the leader is killed during rollouts, and started again once its nodes have moved to other replicas.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use kontiki_local::process::Process;
+use nix::sys::signal::{Signal, kill};
+use tokio::time::{Instant, sleep};
+
+use super::rollouts::Rollouts;
+use super::{Cluster, read};
+use crate::progress::{Progress, wait_for};
+use crate::replicas::Replica;
+use crate::report::Row;
+
+/// The rollouts run again for this long before the kill, but not longer than they did before.
+const WARM_UP: Duration = Duration::from_secs(5);
+
+impl Cluster<'_> {
+    pub(super) async fn kill_leader(
+        &self,
+        progress: &Progress<'_>,
+        rollouts: &Rollouts<'_>,
+    ) -> Result<Row> {
+        let leader = self.replicas.leader().await?;
+        let process = Process::new(self.layout, &leader.process_name());
+        let recovering = async {
+            tokio::select! {
+                Err(error) = rollouts.run() => Err(error),
+                row = self.kill_and_recover(leader, &process) => row,
+            }
+        };
+        let name = format!("killing {}", process.name);
+        let row = progress.phase(&name, recovering).await;
+        let name = format!("restarting {}", process.name);
+        let restart = progress.phase(&name, restart(leader, &process)).await;
+        let mut row = row?;
+        row.push(("restartSeconds", restart?.as_secs_f64()));
+        Ok(row)
+    }
+
+    async fn kill_and_recover(&self, leader: &Replica, process: &Process) -> Result<Row> {
+        sleep(WARM_UP.min(self.duration)).await;
+        let lost_sessions = &self.fleet.counters().n_lost_sessions;
+        let (n_lost, n_relists) = (read(lost_sessions), read(&self.informers.n_relists));
+        let pid = process
+            .pid()
+            .with_context(|| format!("{} is not running", process.name))?;
+        let killed_at = Instant::now();
+        kill(pid, Signal::SIGKILL)?;
+        self.fleet.wait_until_moved_from(leader.endpoint()).await?;
+        let elapsed = killed_at.elapsed();
+        let has_exited = || async { Ok(u64::from(process.pid().is_none())) };
+        wait_for("exited processes", 1, has_exited).await?;
+        Ok(vec![
+            ("allNodesSyncedSeconds", elapsed.as_secs_f64()),
+            ("lostSessions", (read(lost_sessions) - n_lost) as f64),
+            (
+                "relists",
+                (read(&self.informers.n_relists) - n_relists) as f64,
+            ),
+        ])
+    }
+}
+
+/// Returns the time until the replica is ready again.
+async fn restart(replica: &Replica, process: &Process) -> Result<Duration> {
+    let started = Instant::now();
+    process.ensure("server")?;
+    let is_ready = || async {
+        process.check_running()?;
+        replica.client.get("/readyz").await?.check().map(|()| 1)
+    };
+    wait_for("ready replicas", 1, is_ready).await?;
+    Ok(started.elapsed())
+}

@@ -1,0 +1,288 @@
+//! Finds work that grows with the cluster: the cost of single operations at a tenth of a size and at that size, and the ratio.
+//!
+//! All objects are in one namespace, which is the worst case. The CPU time is that of all servers, includes what an operation
+//! causes in the background, and excludes what they use when idle. The nodes ask for no network. The objects that the
+//! operations add stay, and are not included in the reported sizes.
+
+use std::time::Duration;
+
+use anyhow::Result;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use crate::load::{json_bytes, send_with_retries};
+use crate::operations::Worker;
+use crate::params::{Bench, BenchParams};
+use crate::progress::Progress;
+use crate::replicas::Replicas;
+use crate::report::{Results, percentile};
+use crate::rollout::pod_spec;
+use crate::simulated::{Behaviour, Fleet, Link, wait_until_running};
+use crate::workloads::{self, PODS_PER_DEPLOYMENT, Workloads};
+
+/// `--count` is the number of pods at the larger size.
+pub const BENCH: Bench =
+    Bench::new("growth", 30_000, |load| Box::pin(run_bench(load))).with_own_nodes();
+
+const FACTOR: usize = 10;
+const PODS_PER_NODE: usize = 30;
+const POLICIES: usize = 100;
+const SAMPLES: usize = 200;
+/// The pause after each operation. It is longer than the servers' delays for handling several changes together.
+const PAUSE: Duration = Duration::from_millis(60);
+/// The pod whose changes are measured.
+const PROBE: &str = "probe";
+
+#[derive(Clone, Copy)]
+enum Operation {
+    /// A change that no Service or NetworkPolicy cares about.
+    AnnotatePod,
+    /// The pod joins or leaves a Service, and the pods that a NetworkPolicy selects and admits.
+    RelabelPod,
+    ScaleDeployment,
+    CreateEvent,
+    CreateService,
+    RegisterNode,
+}
+
+/// Those that add objects come last, so that they do not affect the others.
+const OPERATIONS: [(&str, Operation); 6] = [
+    ("pod's annotation", Operation::AnnotatePod),
+    ("pod's labels", Operation::RelabelPod),
+    ("Deployment's scale", Operation::ScaleDeployment),
+    ("new Event", Operation::CreateEvent),
+    ("new Service", Operation::CreateService),
+    ("new node", Operation::RegisterNode),
+];
+
+#[derive(Default, Clone, Copy)]
+struct Size {
+    n_nodes: usize,
+    n_apps: usize,
+    n_services: usize,
+    n_policies: usize,
+}
+
+/// The cost of one operation, in milliseconds.
+#[derive(Debug)]
+struct Cost {
+    cpu_ms: f64,
+    p50_ms: f64,
+}
+
+struct Growth<'a> {
+    load: &'a BenchParams,
+    workloads: Workloads,
+    fleet: Fleet,
+    n_nodes: usize,
+    n_samples: usize,
+}
+
+async fn run_bench(load: &BenchParams) -> Result<Results> {
+    load.processes.check()?;
+    let (scale, n_pods) = (load.scale, load.count);
+    let n_apps = scale
+        .deployments
+        .unwrap_or(n_pods / PODS_PER_DEPLOYMENT)
+        .clamp(1, n_pods);
+    let n_nodes = scale.nodes.unwrap_or(n_pods.div_ceil(PODS_PER_NODE));
+    let replicas = Replicas::discover(&load.client).await?;
+    let growth = Growth {
+        load,
+        workloads: Workloads {
+            prefix: load.namespace.clone(),
+            apps_per_namespace: n_apps,
+            n_pods,
+            n_apps,
+            n_services: scale.services.unwrap_or(n_apps),
+            n_policies: scale.policies.unwrap_or(POLICIES),
+        },
+        fleet: Fleet::new(load, &replicas, n_pods.div_ceil(n_nodes))?,
+        n_nodes,
+        n_samples: scale.samples.unwrap_or(SAMPLES),
+    };
+    let progress = Progress::new(|| growth.fleet.figures());
+    let results = growth.run(&progress).await;
+    let namespaces = growth.workloads.namespaces();
+    growth
+        .fleet
+        .finish(load, &progress, &namespaces, results)
+        .await
+}
+
+impl Growth<'_> {
+    async fn run(&self, progress: &Progress<'_>) -> Result<Results> {
+        self.fleet.set_behaviour(Behaviour::Complete);
+        self.workloads.create_namespaces(self.load).await?;
+        let (small, large) = (self.size(FACTOR), self.size(1));
+        let meter = self.load.processes.meter();
+        let growing = self.grow(Size::default(), small);
+        progress
+            .phase("building the small cluster", growing)
+            .await?;
+        let small_costs = self.measure_all(progress, 0).await?;
+        progress
+            .phase("building the large cluster", self.grow(small, large))
+            .await?;
+        let large_costs = self.measure_all(progress, self.n_samples).await?;
+        let mut results = meter.finish(2 * OPERATIONS.len() * self.n_samples);
+        for (label, size) in [("small", small), ("large", large)] {
+            let row = vec![
+                ("nodes", size.n_nodes as f64),
+                ("pods", self.workloads.pods_before(size.n_apps) as f64),
+                ("deployments", size.n_apps as f64),
+                ("services", size.n_services as f64),
+                ("policies", size.n_policies as f64),
+            ];
+            results = results.with(label, row);
+        }
+        // The kernel reports CPU time in steps of 10 ms, so less cannot be told from none.
+        let resolution_ms = 10.0 / self.n_samples as f64;
+        for ((label, _), (small, large)) in
+            OPERATIONS.iter().zip(small_costs.iter().zip(&large_costs))
+        {
+            let cpu_ratio = large.cpu_ms.max(resolution_ms) / small.cpu_ms.max(resolution_ms);
+            let row = vec![
+                ("smallCpuMs", small.cpu_ms),
+                ("largeCpuMs", large.cpu_ms),
+                ("cpuRatio", cpu_ratio),
+                ("smallP50Ms", small.p50_ms),
+                ("largeP50Ms", large.p50_ms),
+                ("p50Ratio", large.p50_ms / small.p50_ms),
+            ];
+            results = results.with(*label, row);
+        }
+        Ok(results)
+    }
+
+    fn size(&self, divisor: usize) -> Size {
+        Size {
+            n_nodes: self.n_nodes.div_ceil(divisor),
+            n_apps: self.workloads.n_apps.div_ceil(divisor),
+            n_services: self.workloads.n_services.div_ceil(divisor),
+            n_policies: self.workloads.n_policies.div_ceil(divisor),
+        }
+    }
+
+    async fn grow(&self, from: Size, to: Size) -> Result<()> {
+        let (load, workloads) = (self.load, &self.workloads);
+        self.fleet
+            .attach(from.n_nodes..to.n_nodes, Link::Shared)
+            .await?;
+        let probe = json!({
+            "apiVersion": "v1", "kind": "Pod", "metadata": { "name": PROBE }, "spec": pod_spec(),
+        });
+        let mut connection = load.client.connect().await?;
+        connection
+            .create(&workloads.path(0, "pods"), json_bytes(&probe))
+            .await?;
+        workloads
+            .create_deployments(load, from.n_apps..to.n_apps)
+            .await?;
+        wait_until_running(load, &self.fleet, workloads.pods_before(to.n_apps) + 1).await?;
+        workloads
+            .create_services(load, from.n_services..to.n_services)
+            .await?;
+        workloads
+            .create_policies(load, from.n_policies..to.n_policies)
+            .await?;
+        load.processes.wait_until_quiet().await;
+        Ok(())
+    }
+
+    /// Measures each operation, with indexes from `first`.
+    async fn measure_all(&self, progress: &Progress<'_>, first: usize) -> Result<Vec<Cost>> {
+        let processes = &self.load.processes;
+        let (started, before) = (Instant::now(), processes.server_cpu());
+        sleep(PAUSE * self.n_samples as u32).await;
+        let idle = processes.server_cpu().saturating_sub(before);
+        let idle_share = idle.div_duration_f64(started.elapsed());
+        let mut costs = Vec::new();
+        for (label, operation) in OPERATIONS {
+            let measuring = self.measure(operation, first, idle_share);
+            let cost = progress
+                .phase(&format!("measuring: {label}"), measuring)
+                .await?;
+            progress.print(&format!(
+                "{label}: {:.3} ms of CPU time, p50 {:.3} ms",
+                cost.cpu_ms, cost.p50_ms
+            ));
+            costs.push(cost);
+        }
+        Ok(costs)
+    }
+
+    async fn measure(&self, operation: Operation, first: usize, idle_share: f64) -> Result<Cost> {
+        let processes = &self.load.processes;
+        let mut worker = Worker::open(self.load.client.clone()).await?;
+        let (started, before) = (Instant::now(), processes.server_cpu());
+        let mut latencies = Vec::new();
+        for idx in first..first + self.n_samples {
+            let sent = Instant::now();
+            self.perform(&mut worker, operation, idx).await?;
+            latencies.push(sent.elapsed());
+            sleep(PAUSE).await;
+        }
+        processes.wait_until_quiet().await;
+        let used = processes.server_cpu().saturating_sub(before);
+        let cpu = used.saturating_sub(started.elapsed().mul_f64(idle_share));
+        latencies.sort_unstable();
+        Ok(Cost {
+            cpu_ms: cpu.as_secs_f64() * 1e3 / self.n_samples as f64,
+            p50_ms: percentile(&latencies, 50).unwrap_or_default().as_secs_f64() * 1e3,
+        })
+    }
+
+    async fn perform(&self, worker: &mut Worker, operation: Operation, idx: usize) -> Result<()> {
+        let workloads = &self.workloads;
+        let probe = format!("{}/{PROBE}", workloads.path(0, "pods"));
+        let (method, path, body) = match operation {
+            Operation::AnnotatePod => {
+                let annotations = json!({ "kontiki.io/sample": idx.to_string() });
+                (
+                    "PATCH",
+                    probe,
+                    json!({ "metadata": { "annotations": annotations } }),
+                )
+            }
+            Operation::RelabelPod => {
+                let labels = if idx.is_multiple_of(2) {
+                    workloads::labels(0)
+                } else {
+                    Value::Null
+                };
+                ("PATCH", probe, json!({ "metadata": { "labels": labels } }))
+            }
+            Operation::ScaleDeployment => {
+                let replicas = workloads.replicas(0) + usize::from(idx.is_multiple_of(2));
+                (
+                    "PATCH",
+                    workloads.deployment_path(0),
+                    json!({ "spec": { "replicas": replicas } }),
+                )
+            }
+            Operation::CreateEvent => ("POST", workloads.path(0, "events"), self.event(idx)),
+            Operation::CreateService => {
+                // A multiple of the number of applications selects the first one, which exists at both sizes.
+                let (path, service) =
+                    workloads.service((workloads.n_services + idx) * workloads.n_apps);
+                ("POST", path, service)
+            }
+            Operation::RegisterNode => {
+                let node = self.n_nodes + idx;
+                return self.fleet.attach(node..node + 1, Link::Shared).await;
+            }
+        };
+        let response = send_with_retries(worker, method, &path, json_bytes(&body));
+        response.await?.check()
+    }
+
+    fn event(&self, idx: usize) -> Value {
+        let namespace = self.workloads.namespace(0);
+        json!({
+            "apiVersion": "v1", "kind": "Event", "metadata": { "name": format!("{PROBE}.{idx}") },
+            "involvedObject": { "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": PROBE },
+            "type": "Normal", "reason": "Sampled", "message": "A sample of the growth benchmark",
+        })
+    }
+}

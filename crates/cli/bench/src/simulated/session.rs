@@ -1,0 +1,320 @@
+//! One simulated node: its sessions, one after another, and its answers to their messages.
+
+use std::collections::{HashMap, VecDeque};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+use kontiki_apimachinery::time::rfc3339;
+use kontiki_base::backoff::Backoff;
+use kontiki_base::limits::RPC_MESSAGE_BYTES;
+use kontiki_base::random::{Random as _, SystemRandom};
+use kontiki_base::resources::PODS;
+use kontiki_base::task::{TaskKind, spawn};
+use kontiki_failover::ReplicaPicker;
+use kontiki_feed::{Tracker, UPDATE_RESOURCE};
+use kontiki_proto::node::node_service_client::NodeServiceClient;
+use kontiki_proto::node::session_request::Message as Request;
+use kontiki_proto::node::session_response::Message as Response;
+use kontiki_proto::node::{
+    Assignment, AssignmentChange, Heartbeat, Hello, RequestTokenRequest, SessionRequest,
+    StatusBatch,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+use super::pod::{Action, Pod, Reporter};
+use super::{Behaviour, Link, Shared, machine};
+use crate::load::json_bytes;
+
+/// An agent's back-off, and its limits of time and of queued messages.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(10));
+const WELCOME_TIMEOUT: Duration = Duration::from_secs(180);
+const OUTGOING: usize = 32;
+const TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
+
+pub struct Node {
+    shared: Arc<Shared>,
+    idx: usize,
+    name: String,
+    link: Link,
+    /// Lets the next session resume the feed.
+    tracker: Tracker,
+    backoff: Backoff,
+    /// Fires when the node has all its data for the first time.
+    first_sync: Option<oneshot::Sender<()>>,
+    /// Present while the current session has all its data.
+    synced: Option<SyncedSession>,
+}
+
+/// Counts in [`Shared::synced`] while it exists.
+struct SyncedSession {
+    shared: Arc<Shared>,
+    server: String,
+}
+
+struct Session {
+    client: NodeServiceClient<Channel>,
+    outgoing: mpsc::Sender<SessionRequest>,
+    /// The uid of each pod that still asks for an action that was reported already, by namespace and name.
+    answered: HashMap<(String, String), (String, Action)>,
+    /// The number of starts in each batch that is not acknowledged yet.
+    unacknowledged: VecDeque<u64>,
+    n_acknowledged: u64,
+}
+
+impl Node {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        idx: usize,
+        link: Link,
+        first_sync: oneshot::Sender<()>,
+    ) -> Self {
+        Self {
+            name: machine::name(&shared.owner, idx),
+            shared,
+            idx,
+            link,
+            tracker: Tracker::default(),
+            backoff: RECONNECT,
+            first_sync: Some(first_sync),
+            synced: None,
+        }
+    }
+
+    pub async fn run(mut self) {
+        let picker = ReplicaPicker::new(self.shared.endpoints.clone());
+        picker.prefer(self.shared.first_server(self.idx));
+        loop {
+            let Err(error) = self.connect(&picker).await;
+            if self.synced.take().is_some() {
+                self.shared
+                    .counters
+                    .n_lost_sessions
+                    .fetch_add(1, Ordering::Relaxed);
+            }
+            *self.shared.last_error.lock() = Some(format!("{error:#}"));
+            sleep(self.backoff.next_delay(&SystemRandom)).await;
+        }
+    }
+
+    async fn connect(&mut self, picker: &ReplicaPicker) -> Result<Infallible> {
+        let shared = Arc::clone(&self.shared);
+        if self.link == Link::Shared {
+            let channel = shared.shared_channel(self.idx)?;
+            return self.serve(shared.first_server(self.idx), channel).await;
+        }
+        let dial = |server: String| {
+            let endpoint = shared.endpoint(&server);
+            async move { anyhow::Ok(endpoint?.connect().await?) }
+        };
+        let mut connection = Box::pin(picker.connect(dial)).await?;
+        let (server, channel) = (connection.endpoint.clone(), connection.channel.clone());
+        let ended = tokio::select! {
+            biased;
+            ended = self.serve(&server, channel) => ended,
+            failure = picker.follow(&mut connection) => Err(failure.into()),
+        };
+        picker.report_failure(&server);
+        ended
+    }
+
+    fn hello(&self) -> Hello {
+        let node = machine::node(&self.shared.owner, self.idx, self.shared.max_pods);
+        let is_real = self.link == Link::Real;
+        let mut hello = Hello {
+            node_name: self.name.clone(),
+            boot_id: self.name.clone(),
+            node_json: json_bytes(&node),
+            running_pod_uids: Vec::new(),
+            agent_version: env!("CARGO_PKG_VERSION").to_owned(),
+            serves_ingress: is_real,
+            without_network: !is_real,
+        };
+        // Even without a network, so that NetworkPolicies cost what they do for an agent.
+        kontiki_feed::offer(&mut hello, self.tracker.position());
+        hello
+    }
+
+    async fn serve(&mut self, server: &str, channel: Channel) -> Result<Infallible> {
+        let (outgoing, receiver) = mpsc::channel(OUTGOING);
+        let mut session = Session {
+            client: NodeServiceClient::new(channel).max_decoding_message_size(RPC_MESSAGE_BYTES),
+            outgoing,
+            answered: HashMap::new(),
+            unacknowledged: VecDeque::new(),
+            n_acknowledged: 0,
+        };
+        session.send(Request::Hello(self.hello())).await?;
+        let opening = async {
+            let response = session
+                .client
+                .session(ReceiverStream::new(receiver))
+                .await?;
+            let mut incoming = response.into_inner();
+            match incoming.message().await?.and_then(|it| it.message) {
+                Some(Response::Welcome(welcome)) => Ok((incoming, welcome.heartbeat_period_ms)),
+                _ => bail!("the server's first message is not a Welcome"),
+            }
+        };
+        let opened = timeout(WELCOME_TIMEOUT, opening).await;
+        let (mut incoming, mut period_ms) = opened.context("timed out waiting for a Welcome")??;
+        self.backoff.reset();
+        // Nodes that connect together must not send their heartbeats together.
+        let offset = Duration::from_millis(SystemRandom.below(period_ms.into()));
+        let mut heartbeat = std::pin::pin!(sleep_until(Instant::now() + offset));
+        let mut sequence = 0;
+        loop {
+            let message = tokio::select! {
+                message = incoming.message() => message?.context("the server closed the session")?,
+                () = &mut heartbeat => {
+                    sequence += 1;
+                    session.send(Request::Heartbeat(Heartbeat { sequence })).await?;
+                    heartbeat.as_mut().reset(Instant::now() + Duration::from_millis(period_ms.into()));
+                    continue;
+                }
+            };
+            match message.message {
+                Some(Response::Assignment(assignment)) => {
+                    self.assigned(&mut session, &assignment).await?;
+                    // A session begins with a complete assignment.
+                    if self.synced.is_none() && !assignment.more {
+                        self.mark_synced(server);
+                    }
+                }
+                Some(Response::StatusAck(ack)) => {
+                    let n_started = session.acknowledge(ack.n_batches);
+                    self.shared
+                        .counters
+                        .n_started
+                        .fetch_add(n_started, Ordering::Relaxed);
+                }
+                Some(Response::HeartbeatPeriod(new)) => period_ms = new.period_ms,
+                Some(Response::Redirect(redirect)) => bail!("redirected: {}", redirect.reason),
+                _ => {}
+            }
+        }
+    }
+
+    fn mark_synced(&mut self, server: &str) {
+        let (shared, server) = (Arc::clone(&self.shared), server.to_owned());
+        shared
+            .synced
+            .send_modify(|counts| *counts.entry(server.clone()).or_default() += 1);
+        self.synced = Some(SyncedSession { shared, server });
+        if let Some(first_sync) = self.first_sync.take() {
+            // The receiver is gone if it has given up.
+            let _ = first_sync.send(());
+        }
+    }
+
+    async fn assigned(&mut self, session: &mut Session, assignment: &Assignment) -> Result<()> {
+        self.tracker.observe(assignment)?;
+        let mut batch = StatusBatch::default();
+        for change in &assignment.changes {
+            if change.resource == UPDATE_RESOURCE {
+                self.shared
+                    .propagation
+                    .observe(self.idx, &change.object_json);
+            } else if change.resource == PODS.as_str() {
+                self.answer(session, change, &mut batch)?;
+            }
+        }
+        if batch.pods.is_empty() {
+            return Ok(());
+        }
+        let n_events = batch.events_json.len() as u64;
+        self.shared
+            .counters
+            .n_events
+            .fetch_add(n_events, Ordering::Relaxed);
+        let n_starts = batch.pods.iter().filter(|it| !it.terminated).count();
+        session.unacknowledged.push_back(n_starts as u64);
+        session.send(Request::Statuses(batch)).await
+    }
+
+    /// Adds the answer to a pod's change to the batch, if it needs one.
+    fn answer(
+        &self,
+        session: &mut Session,
+        change: &AssignmentChange,
+        batch: &mut StatusBatch,
+    ) -> Result<()> {
+        let behaviour = *self.shared.behaviour.lock();
+        if behaviour == Behaviour::Idle {
+            return Ok(());
+        }
+        let key = (change.namespace.clone(), change.name.clone());
+        let before = session.answered.remove(&key);
+        if change.object_json.is_empty() {
+            return Ok(());
+        }
+        let pod: Pod<'_> = serde_json::from_slice(&change.object_json).context("malformed pod")?;
+        let Some(action) = pod.action() else {
+            return Ok(());
+        };
+        session.answered.insert(key, (pod.uid().to_owned(), action));
+        if before.is_some_and(|(uid, done)| uid == pod.uid() && done == action) {
+            return Ok(());
+        }
+        let reporter = Reporter {
+            node: &self.name,
+            address: machine::address(self.idx),
+            now: &rfc3339(self.shared.clock.unix_ms()),
+            with_events: behaviour == Behaviour::Complete,
+        };
+        if action == Action::Stop {
+            reporter.stop(&pod, batch);
+            return Ok(());
+        }
+        let pod_ip = self
+            .shared
+            .propagation
+            .next_address(pod.is_behind_service());
+        reporter.start(&pod, pod_ip, batch);
+        if self.link == Link::Real {
+            self.request_token(session.client.clone(), pod.token_request());
+        }
+        Ok(())
+    }
+
+    fn request_token(&self, mut client: NodeServiceClient<Channel>, request: RequestTokenRequest) {
+        let shared = Arc::clone(&self.shared);
+        spawn(TaskKind::Command, async move {
+            if let Ok(Ok(_)) = timeout(TOKEN_TIMEOUT, client.request_token(request)).await {
+                shared.counters.n_tokens.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+}
+
+impl Session {
+    async fn send(&self, message: Request) -> Result<()> {
+        let message = Some(message);
+        let sent = self.outgoing.send(SessionRequest { message }).await;
+        sent.ok().context("the server stopped listening")
+    }
+
+    /// Notes that so many batches are committed in total, and returns the number of starts in the new ones.
+    fn acknowledge(&mut self, n_batches: u64) -> u64 {
+        let n_new = n_batches.saturating_sub(self.n_acknowledged) as usize;
+        self.n_acknowledged = n_batches;
+        self.unacknowledged
+            .drain(..n_new.min(self.unacknowledged.len()))
+            .sum()
+    }
+}
+
+impl Drop for SyncedSession {
+    fn drop(&mut self) {
+        self.shared.synced.send_modify(|counts| {
+            if let Some(count) = counts.get_mut(&self.server) {
+                *count -= 1;
+            }
+        });
+    }
+}
