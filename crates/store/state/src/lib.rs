@@ -9,12 +9,14 @@
 //!
 //! Not here: tokio, a clock, randomness, disk, Kubernetes kinds, and objects stored as `serde_json::Value`.
 
+mod collection;
 pub mod command;
 pub mod format;
 pub mod history;
 mod interest;
 mod intern;
 mod key;
+mod labels;
 mod machine;
 mod object;
 mod outcome;
@@ -27,6 +29,7 @@ mod strings;
 mod tree;
 mod wire;
 
+pub use collection::{Collection, Difference};
 pub use command::{Command, Op, Precondition, Proposal};
 pub use interest::{FanOut, Interest, Listener, Subscription, Waker};
 pub use key::{Header, Key};

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use equivalent::Comparable;
 use imbl::{OrdMap, OrdSet};
 
+use crate::labels::LabelIndex;
 use crate::{Header, INDEXED_FIELDS, Key, Object};
 
 /// Namespace and name: an object's key within its resource's tree.
@@ -84,6 +85,7 @@ pub(crate) struct Tree {
     pub(crate) objects: OrdMap<Path, Arc<Object>>,
     /// One index for each of `INDEXED_FIELDS`, in its order.
     pub(crate) fields: [OrdSet<Indexed<Path>>; INDEXED_FIELDS.len()],
+    pub(crate) labels: LabelIndex,
 }
 
 impl Tree {
@@ -117,6 +119,7 @@ impl Tree {
                 }
             }
         }
+        self.labels.put(object, previous);
         let replaced = self.objects.insert(path, Arc::clone(object));
         assert_eq!(replaced.is_some(), previous.is_some(), "{:?}", object.key);
     }
@@ -137,6 +140,7 @@ impl Tree {
                 );
             }
         }
+        self.labels.remove(object);
         let removed = self.objects.remove(&path);
         assert!(
             removed.is_some(),

@@ -35,6 +35,9 @@ impl Snapshot {
             if tree.fields.each_ref().map(OrdSet::len) != n_indexed {
                 return Err(format!("a field index of {resource} has a dangling entry"));
             }
+            if !tree.labels.covers(tree.objects.values()) {
+                return Err(format!("the label index of {resource} is out of date"));
+            }
         }
         for change in self.changes() {
             digest = digest.wrapping_add(change.record().digest());
