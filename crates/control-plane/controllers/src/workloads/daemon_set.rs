@@ -40,11 +40,22 @@ struct Reconciler<'a> {
     hash: String,
     /// `deprecated.daemonset.template.generation`.
     generation: Option<String>,
+    /// Sorted by name.
     nodes: Vec<(Stored<Node>, Fit)>,
     pods: NodePods,
     plan: Plan,
     /// How many more pods this reconcile may create or delete.
     burst_left: usize,
+}
+
+impl Reconciler<'_> {
+    /// The eligibility of a node, or `None` if there is no such node.
+    fn fit_of(&self, name: &str) -> Option<Fit> {
+        let found = self
+            .nodes
+            .binary_search_by(|(node, _)| node.name().cmp(name));
+        found.ok().map(|idx| self.nodes[idx].1)
+    }
 }
 
 impl Controller for DaemonSetController {

@@ -25,8 +25,9 @@ pub fn fit(pod: &Pod, node: &Node) -> Fit {
     let no = Fit::default();
     let Some(spec) = &pod.spec else { return no };
     let named = spec.node_name.as_deref().filter(|named| !named.is_empty());
-    let labels = node.metadata.labels.clone().unwrap_or_default();
-    if named.is_some_and(|named| named != name) || !matches_node_affinity(pod, &labels, name) {
+    let no_labels = BTreeMap::new();
+    let labels = node.metadata.labels.as_ref().unwrap_or(&no_labels);
+    if named.is_some_and(|named| named != name) || !matches_node_affinity(pod, labels, name) {
         return no;
     }
     let tolerations = spec.tolerations.as_deref().unwrap_or_default();

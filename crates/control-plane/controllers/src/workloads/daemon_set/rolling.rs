@@ -121,7 +121,6 @@ impl Reconciler<'_> {
     }
 
     fn should_run(&self, name: &str) -> bool {
-        let mut nodes = self.nodes.iter();
-        nodes.any(|(node, fit)| node.name() == name && fit.run)
+        self.fit_of(name).is_some_and(|fit| fit.run)
     }
 }
