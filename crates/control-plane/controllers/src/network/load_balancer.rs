@@ -24,6 +24,9 @@ use crate::network::service_endpoints::SERVICE_NAME;
 const MAX_ADDRESSES: usize = 8;
 /// The label that excludes a node from load balancing.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
+/// The field in a Service's header that has its type, and the type of interest.
+const TYPE: &str = "spec.type";
+const LOAD_BALANCER: &str = "LoadBalancer";
 
 /// The ports of SSH, of traffic between replicas, and of the tunnels between nodes.
 const MACHINE_PORTS: [(&str, i32); 4] = [("TCP", 22), ("TCP", 6444), ("UDP", 8472), ("UDP", 8473)];
@@ -33,7 +36,8 @@ const PROXY_PORTS: [(&str, i32); 2] = [("TCP", 80), ("TCP", 443)];
 /// Protocols and numbers of ports.
 type Ports = BTreeSet<(String, i32)>;
 
-/// Has a single work key, so that two Services never get the same port.
+/// Has a single work key for all LoadBalancers, so that two of them never get the same port. A Service of another type is
+/// reconciled under its own key while it still has addresses.
 pub struct LoadBalancer;
 
 impl Controller for LoadBalancer {
@@ -53,10 +57,27 @@ impl Controller for LoadBalancer {
         ]
     }
 
-    fn reconcile(&self, view: &View<'_>, _: &WorkKey) -> Result<Plan, Error> {
+    fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
-        let (mut services, undecodable) = view.list_with_undecodable::<Service>(None);
-        services.retain(|service| is_ours(service) || has_addresses(&service.object));
+        if *key != WorkKey::singleton() {
+            if let Some(service) = view.get::<Service>(&key.namespace, &key.name)?
+                && !is_load_balancer(&service.object)
+                && has_addresses(&service.object)
+            {
+                plan.edit_status(&service.object, |value| {
+                    set_status(value, &[], &Ports::new())
+                });
+            }
+            return Ok(plan);
+        }
+        let (mut services, mut undecodable) = (Vec::new(), Vec::new());
+        for object in view.snapshot.by_field(SERVICES, TYPE, LOAD_BALANCER) {
+            match view.try_decode::<Service>(object.clone()) {
+                Some(service) if is_ours(&service) => services.push(service),
+                Some(_) => {}
+                None => undecodable.push(object),
+            }
+        }
         if services.is_empty() {
             return Ok(plan);
         }
@@ -65,20 +86,12 @@ impl Controller for LoadBalancer {
             (created.map(|time| time.0), service.uid().to_owned())
         });
         let nodes = view.list_decodable::<Node>(None);
+        let nodes = NodeAddresses::new(&nodes);
         let mut taken = machine_ports(view);
         // Services that cannot be decoded keep their ports.
         taken.extend(undecodable.iter().flat_map(|it| held(it, &Ports::new())));
         let proxy_ports = proxy_ports(view);
         for service in &services {
-            if !is_ours(service) {
-                // The status of a Service with another `loadBalancerClass` belongs to that load balancer.
-                if !is_load_balancer(service) {
-                    plan.edit_status(&service.object, |value| {
-                        set_status(value, &[], &Ports::new())
-                    });
-                }
-                continue;
-            }
             let requested = ports(service);
             let held = held(&service.object, &requested);
             // The first user keeps a port: a new Ingress does not take it from a Service, nor a new Service from an Ingress.
@@ -166,21 +179,23 @@ fn set_status(value: &mut Value, addresses: &[String], ports: &Ports) {
     };
 }
 
-fn is_load_balancer(service: &Service) -> bool {
-    let spec = service.spec.as_ref();
-    spec.and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer")
+fn is_load_balancer(service: &Object) -> bool {
+    service.header.field(TYPE) == Some(LOAD_BALANCER)
 }
 
+/// The status of a LoadBalancer with a `loadBalancerClass` belongs to another controller.
 fn is_ours(service: &Service) -> bool {
     let class = service.spec.as_ref();
     let class = class.and_then(|spec| spec.load_balancer_class.as_ref());
-    is_load_balancer(service) && class.is_none() && service.metadata.deletion_timestamp.is_none()
+    class.is_none() && service.metadata.deletion_timestamp.is_none()
 }
 
 fn has_addresses(object: &Object) -> bool {
-    let value = object.value();
-    let ingress = value.pointer("/status/loadBalancer/ingress");
-    ingress.is_some_and(|ingress| ingress.as_array().is_some_and(|list| !list.is_empty()))
+    object.typed::<Service>().is_ok_and(|service| {
+        let status = service.status.as_ref();
+        let ingress = status.and_then(|status| status.load_balancer.as_ref()?.ingress.as_ref());
+        ingress.is_some_and(|ingress| !ingress.is_empty())
+    })
 }
 
 fn ports(service: &Service) -> Ports {
@@ -194,43 +209,78 @@ fn ports(service: &Service) -> Ports {
     ports.iter().map(pair).collect()
 }
 
+/// The internal addresses of the nodes that are eligible for all Services, sorted, each with the name of its node.
+struct NodeAddresses<'a> {
+    ipv4: Vec<(&'a str, &'a str)>,
+    ipv6: Vec<(&'a str, &'a str)>,
+}
+
+impl<'a> NodeAddresses<'a> {
+    fn new(nodes: &'a [Stored<Node>]) -> Self {
+        let of_family = |is_ipv6: bool| {
+            let mut addresses: Vec<(&'a str, &'a str)> = nodes
+                .iter()
+                .filter(|node| is_ready(node) && node.object.header.label(EXCLUDED).is_none())
+                .filter_map(|node| Some((internal_ip(node, is_ipv6)?, node.name())))
+                .collect();
+            addresses.sort_unstable();
+            addresses
+        };
+        Self {
+            ipv4: of_family(false),
+            ipv6: of_family(true),
+        }
+    }
+
+    fn of_family(&self, family: &str) -> &[(&'a str, &'a str)] {
+        if family == "IPv6" {
+            &self.ipv6
+        } else {
+            &self.ipv4
+        }
+    }
+}
+
 /// The addresses of the eligible nodes, or only `spec.loadBalancerIP` if it is one of them.
-fn addresses(view: &View<'_>, service: &Stored<Service>, nodes: &[Stored<Node>]) -> Vec<String> {
+fn addresses(view: &View<'_>, service: &Stored<Service>, nodes: &NodeAddresses<'_>) -> Vec<String> {
     let spec = service.spec.clone().unwrap_or_default();
-    let serving = match spec.external_traffic_policy.as_deref() {
-        Some("Local") => Some(serving_nodes(view, service)),
-        _ => None,
-    };
-    let candidates = nodes.iter().filter(|node| {
-        let labels = node.metadata.labels.as_ref();
-        let excluded = labels.is_some_and(|labels| labels.contains_key(EXCLUDED));
-        let serves = serving.as_ref();
-        is_ready(node) && !excluded && serves.is_none_or(|nodes| nodes.contains(node.name()))
-    });
+    let serving = is_local(service).then(|| serving_nodes(view, service));
+    let serves = |node: &str| serving.as_ref().is_none_or(|nodes| nodes.contains(node));
     let families = spec.ip_families.unwrap_or_else(|| vec!["IPv4".into()]);
     let mut all = Vec::new();
     for family in &families {
-        let nodes = candidates.clone();
-        let addresses: BTreeSet<String> =
-            nodes.filter_map(|node| internal_ip(node, family)).collect();
+        let eligible = nodes.of_family(family).iter().filter(|it| serves(it.1));
+        let eligible = eligible.map(|(address, _)| *address);
         if let Some(requested) = &spec.load_balancer_ip
-            && addresses.contains(requested)
+            && eligible
+                .clone()
+                .any(|address| address == requested.as_str())
         {
             return vec![requested.clone()];
         }
-        all.extend(addresses.into_iter().take(MAX_ADDRESSES));
+        // Nodes on one machine have the same address.
+        let mut last = None;
+        let distinct = eligible.filter(|address| last.replace(*address) != Some(*address));
+        all.extend(distinct.take(MAX_ADDRESSES).map(str::to_owned));
     }
     all
 }
 
+fn is_local(service: &Service) -> bool {
+    let spec = service.spec.as_ref();
+    spec.and_then(|spec| spec.external_traffic_policy.as_deref()) == Some("Local")
+}
+
 fn serving_nodes(view: &View<'_>, service: &Stored<Service>) -> BTreeSet<String> {
-    let slices = view.list_decodable::<EndpointSlice>(Some(service.namespace()));
-    let own = slices.iter().filter(|slice| {
-        let labels = slice.metadata.labels.as_ref();
-        let name = labels.and_then(|labels| labels.get(SERVICE_NAME));
-        name.map(String::as_str) == Some(service.name())
-    });
-    let ready = own
+    let labels = [(SERVICE_NAME, service.name())];
+    let slices: Vec<Stored<EndpointSlice>> = view
+        .snapshot
+        .by_labels(ENDPOINT_SLICES, service.namespace(), &labels)
+        .into_iter()
+        .filter_map(|slice| view.try_decode(slice))
+        .collect();
+    let ready = slices
+        .iter()
         .flat_map(|slice| slice.endpoints.iter().flatten())
         .filter(|endpoint| {
             let ready = endpoint.conditions.as_ref().and_then(|it| it.ready);
@@ -241,36 +291,31 @@ fn serving_nodes(view: &View<'_>, service: &Stored<Service>) -> BTreeSet<String>
         .collect()
 }
 
-fn internal_ip(node: &Node, family: &str) -> Option<String> {
+fn internal_ip(node: &Node, is_ipv6: bool) -> Option<&str> {
     let addresses = node.status.as_ref()?.addresses.as_ref()?;
     let mut internal = addresses.iter().filter(|it| it.type_ == "InternalIP");
-    let internal = internal.find(|it| it.address.contains(':') == (family == "IPv6"))?;
-    Some(internal.address.clone())
+    let internal = internal.find(|it| it.address.contains(':') == is_ipv6)?;
+    Some(&internal.address)
 }
 
 fn if_load_balancer(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let is_match = object
-        .typed::<Service>()
-        .is_ok_and(|it| is_load_balancer(&it));
-    let is_relevant = is_match || has_addresses(object);
-    is_relevant.then(WorkKey::singleton).into_iter().collect()
+    if is_load_balancer(object) {
+        vec![WorkKey::singleton()]
+    } else if has_addresses(object) {
+        vec![WorkKey::for_object(object)]
+    } else {
+        Vec::new()
+    }
 }
 
 /// Endpoints only matter to Services with `externalTrafficPolicy: Local`.
 fn if_local_service(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let labels = object.value();
-    let name = labels
-        .pointer("/metadata/labels")
-        .and_then(|it| it.get(SERVICE_NAME));
-    let service = name
-        .and_then(Value::as_str)
-        .and_then(|name| view.snapshot.find(SERVICES, &object.key.namespace, name));
-    let is_relevant = service
-        .and_then(|it| it.typed::<Service>().ok())
-        .is_some_and(|it| {
-            let spec = it.spec.as_ref();
-            let policy = spec.and_then(|spec| spec.external_traffic_policy.as_deref());
-            is_load_balancer(&it) && policy == Some("Local")
-        });
+    let is_relevant = object
+        .header
+        .label(SERVICE_NAME)
+        .and_then(|name| view.snapshot.find(SERVICES, &object.key.namespace, name))
+        .filter(|service| is_load_balancer(service))
+        .and_then(|service| service.typed::<Service>().ok())
+        .is_some_and(|service| is_local(&service));
     is_relevant.then(WorkKey::singleton).into_iter().collect()
 }
