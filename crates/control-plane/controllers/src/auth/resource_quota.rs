@@ -12,7 +12,7 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 use kontiki_apimachinery::pod::totals::{Amounts, add, parse_list};
 use kontiki_apimachinery::quantity::Quantity;
-use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_QUOTAS, SERVICES};
+use kontiki_base::resources::{EVENTS, PERSISTENT_VOLUME_CLAIMS, PODS, RESOURCE_QUOTAS, SERVICES};
 use kontiki_policy::quota;
 use kontiki_policy::quota::Subject;
 
@@ -122,7 +122,8 @@ fn unless_settled(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
 /// Maps an object to the quotas of its namespace if its change may have reduced their usage.
 fn affected_quotas(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let (resource, namespace) = (&object.key.resource, &*object.key.namespace);
-    if namespace.is_empty() {
+    // Admission does not charge Events, and each one that expires would cause a recount of all pods.
+    if namespace.is_empty() || resource == EVENTS {
         return Vec::new();
     }
 
@@ -248,5 +249,13 @@ mod tests {
         assert!(counts(&gone));
         assert!(counts(&stored("services", "s")));
         assert!(!counts(&stored("configmaps", "m")));
+        let key = Key::new(EVENTS, "default", "expired");
+        assert!(!counts(&Object::new(
+            key,
+            1,
+            1,
+            Header::default(),
+            "{}".into()
+        )));
     }
 }
