@@ -87,6 +87,7 @@ struct Loop<B> {
     in_flight: FuturesUnordered<BoxFuture<'static, Outcome>>,
     api_requests: RequestCache,
     decode_errors: DecodeErrorLog,
+    indexes: kontiki_controllers::Indexes,
     events: Events,
     overflowed: bool,
 }
@@ -112,6 +113,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
         in_flight: FuturesUnordered::new(),
         api_requests: RequestCache::default(),
         decode_errors: DecodeErrorLog::default(),
+        indexes: kontiki_controllers::Indexes::default(),
         events: Events::new(Actor::Controller {
             name: "kube-controller-manager",
             field_manager: "kube-controller-manager",
@@ -172,6 +174,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             settings: &settings,
             kinds: &self.kinds,
             responses: &self.api_requests.responses,
+            indexes: &self.indexes,
             on_decode_error: &|error| {
                 if self.decode_errors.should_log(error) {
                     tracing::warn!(%error, "an object cannot be decoded; controllers ignore it");

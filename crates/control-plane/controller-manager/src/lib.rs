@@ -1,12 +1,13 @@
-//! Runs the controllers and the scheduler, on the leader only.
+//! Runs the controllers, the scheduler and the expiry of Events, on the leader only.
 //!
-//! Both loops start when this replica becomes leader, and are aborted when it stops being leader. All their proposals contain
+//! The loops start when this replica becomes leader, and are aborted when it stops being leader. All their proposals contain
 //! the term in which they were computed, so proposals of a former leader are refused.
 //!
 //! Not here: the controllers (`kontiki-controllers`) and the scheduler (`kontiki-scheduler`) themselves. There is no polling:
 //! the loops sleep until the store changes or a deadline is reached.
 
 mod controllers_loop;
+mod event_expiry;
 mod events;
 mod feed;
 mod placement;
@@ -98,7 +99,7 @@ pub fn start(consensus: impl ReplicatedStore + Peers + Clone, options: Options) 
     spawn(TaskKind::Controller, run(consensus, leadership, options))
 }
 
-/// Runs both loops whenever this replica leads, until the leadership channel closes.
+/// Runs the loops whenever this replica leads, until the leadership channel closes.
 pub async fn run<B: ReplicatedStore + Clone>(
     backend: B,
     mut leadership: watch::Receiver<Leadership>,
@@ -128,17 +129,20 @@ pub async fn run<B: ReplicatedStore + Clone>(
     }
 }
 
-/// Runs both loops until one of them is fenced. They are separate tasks, so that a long scheduling step does not delay the
-/// controllers. Dropping this aborts both.
+/// Runs the loops until one of them is fenced. They are separate tasks, so that a long scheduling step does not delay the
+/// controllers. Dropping this aborts them.
 async fn lead<B: ReplicatedStore + Clone>(backend: &B, options: &Options, leader_term: LeaderTerm) {
     let controllers = controllers_loop::run(backend.clone(), options.clone(), leader_term);
     let scheduler = scheduler_loop::run(backend.clone(), options.clone(), leader_term);
     let mut controllers = AbortOnDrop(spawn(TaskKind::Controller, controllers));
     let mut scheduler = AbortOnDrop(spawn(TaskKind::Scheduler, scheduler));
+    let expiry = event_expiry::run(backend.clone(), options.clone(), leader_term);
+    let mut expiry = AbortOnDrop(spawn(TaskKind::Controller, expiry));
     tokio::select! {
         biased;
         _ = &mut controllers.0 => {}
         _ = &mut scheduler.0 => {}
+        _ = &mut expiry.0 => {}
     }
 }
 

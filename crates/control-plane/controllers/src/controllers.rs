@@ -65,7 +65,6 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
     &crate::workloads::disruption::StaleTargets,
     &crate::gc::pod_gc::PodGc,
     &crate::gc::garbage_collector::GarbageCollector,
-    &crate::gc::event_ttl::EventTtl,
     &crate::bootstrap::custom_resource_definitions::CrdNaming,
     &crate::bootstrap::custom_resource_definitions::CrdFinalizer,
 ];

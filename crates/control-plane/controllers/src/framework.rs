@@ -2,6 +2,7 @@
 
 pub(crate) mod api_request;
 pub(crate) mod conditions;
+pub(crate) mod indexes;
 pub(crate) mod nodes;
 pub(crate) mod ownership;
 pub(crate) mod partial_pod;
@@ -9,6 +10,7 @@ pub(crate) mod plan;
 pub(crate) mod pods;
 pub(crate) mod prelude;
 pub(crate) mod selector;
+pub(crate) mod selector_index;
 #[cfg(test)]
 pub(crate) mod testing;
 pub(crate) mod view;

@@ -11,9 +11,10 @@ use kontiki_state::Object;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
+use crate::framework::indexes::Selects;
 use crate::framework::plan::{Plan, to_value};
 use crate::framework::pods::controller_ref;
-use crate::framework::selector::selects;
+use crate::framework::selector::{selected, selects};
 use crate::framework::view::{Stored, View, controller_of, resource_of, typed, with_metadata};
 use crate::{Error, WorkKey};
 
@@ -57,13 +58,12 @@ where
         return Ok(claimed);
     }
     // Headers contain the labels and the owners' UIDs, so few objects have to be decoded to find orphans.
-    let namespace = Some(owner.namespace());
-    for object in view.snapshot.list(&resource_of::<T>(), namespace, None) {
+    let resource = resource_of::<T>();
+    for object in selected(view.snapshot, &resource, owner.namespace(), selector) {
         let header = &object.header;
         if !header.deleting
             && !header.owners.contains(&owner.object.header.uid)
             && named(&object.key.name)
-            && selects(selector, &header.labels)
             && is_orphan(&object)
         {
             adopt(&object, &to_value(&controller_ref(owner)), plan);
@@ -128,61 +128,37 @@ pub fn controller_keys<T: Resource>(object: &Object) -> Vec<WorkKey> {
 }
 
 /// Like `controller_keys`, but maps an orphan to the objects of kind `T` that could adopt it.
-fn owner_keys<T>(
-    view: &View<'_>,
-    object: &Object,
-    selector: fn(&T) -> Option<&LabelSelector>,
-) -> Vec<WorkKey>
-where
-    T: Resource + DeserializeOwned + Send + Sync + 'static,
-{
+fn owner_keys<T: Selects>(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if !is_orphan(object) {
         return controller_keys::<T>(object);
     }
-    let candidates = view.list_decodable::<T>(Some(&object.key.namespace));
-    let matching = candidates.into_iter().filter(|candidate| {
-        selector(candidate).is_some_and(|selector| selects(selector, &object.header.labels))
-    });
-    matching
-        .map(|candidate| WorkKey::for_object(&candidate.object))
-        .collect()
+    view.selecting::<T>(object)
 }
 
 pub fn pod_to_replica_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<ReplicaSet>(view, object, |set| Some(&set.spec.selector))
+    owner_keys::<ReplicaSet>(view, object)
 }
 
 pub fn pod_to_replication_controllers(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    if !is_orphan(object) {
-        return controller_keys::<ReplicationController>(object);
-    }
-    let controllers = view.list_decodable::<ReplicationController>(Some(&object.key.namespace));
-    let matching = controllers.into_iter().filter(|it| {
-        let selector = it.spec.as_ref().and_then(|spec| spec.selector.as_ref());
-        selector.is_some_and(|desired| {
-            let mut desired = desired.iter();
-            desired.all(|(key, value)| object.header.label(key) == Some(value.as_str()))
-        })
-    });
-    matching.map(|it| WorkKey::for_object(&it.object)).collect()
+    owner_keys::<ReplicationController>(view, object)
 }
 
 /// For pods and ControllerRevisions.
 pub fn to_stateful_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<StatefulSet>(view, object, |set| Some(&set.spec.selector))
+    owner_keys::<StatefulSet>(view, object)
 }
 
 /// For pods and ControllerRevisions.
 pub fn to_daemon_sets(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<DaemonSet>(view, object, |set| Some(&set.spec.selector))
+    owner_keys::<DaemonSet>(view, object)
 }
 
 pub fn pod_to_jobs(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<Job>(view, object, |job| job.spec.as_ref()?.selector.as_ref())
+    owner_keys::<Job>(view, object)
 }
 
 pub fn replica_set_to_deployments(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    owner_keys::<Deployment>(view, object, |deployment| Some(&deployment.spec.selector))
+    owner_keys::<Deployment>(view, object)
 }
 
 /// Maps a pod to the Deployment of its ReplicaSet, because a `Recreate` rollout waits for the last old pod.

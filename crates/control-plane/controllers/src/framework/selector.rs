@@ -1,9 +1,27 @@
 //! Matches label selectors against labels, both of typed objects and of object headers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
-use kontiki_apimachinery::selector::Lookup;
+use kontiki_apimachinery::selector::{self, Lookup};
+use kontiki_base::resources::ResourceId;
+use kontiki_state::{Object, Snapshot};
+
+use crate::framework::selector_index::select;
+
+/// The objects of a namespace that a selector selects, sorted by name.
+pub fn selected(
+    snapshot: &Snapshot,
+    resource: &ResourceId,
+    namespace: &str,
+    selector: &LabelSelector,
+) -> Vec<Arc<Object>> {
+    match selector::LabelSelector::from_object(selector) {
+        Ok(selector) => select(snapshot, resource, namespace, &selector),
+        Err(_) => Vec::new(),
+    }
+}
 
 /// Whether a selector selects these labels; an empty selector selects everything.
 pub fn selects(selector: &LabelSelector, labels: impl Lookup) -> bool {

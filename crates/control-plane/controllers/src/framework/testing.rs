@@ -5,7 +5,7 @@ use kontiki_registry::testing::{fixture_writer, ready};
 use kontiki_state::{Command, Proposal, Snapshot, Store};
 
 use crate::commit::commit;
-use crate::{ApiResponses, Controller, Plan, Settings, View, WorkKey};
+use crate::{ApiResponses, Controller, Indexes, Plan, Settings, View, WorkKey};
 
 /// Calls `read` with a view of `snapshot` at time 0, with default settings.
 pub fn with_view<T>(snapshot: &Snapshot, read: impl FnOnce(&View<'_>) -> T) -> T {
@@ -17,6 +17,7 @@ pub fn with_view<T>(snapshot: &Snapshot, read: impl FnOnce(&View<'_>) -> T) -> T
         settings: &Settings::default(),
         kinds: &Kinds::built_in(),
         responses: &ApiResponses::new(),
+        indexes: &Indexes::default(),
         on_decode_error: &|_| (),
     })
 }

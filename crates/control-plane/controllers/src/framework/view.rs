@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use k8s_openapi::Resource;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
@@ -13,7 +14,7 @@ use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_state::{Object, Snapshot};
 use serde::de::DeserializeOwned;
 
-use crate::{ApiResponses, CertificateSigner, Error, PartialPod, WorkKey};
+use crate::{ApiResponses, CertificateSigner, Error, Indexes, PartialPod, WorkKey};
 
 /// Cluster configuration that is not stored as objects.
 #[derive(Debug, Clone)]
@@ -23,6 +24,8 @@ pub struct Settings {
     pub service_cidr: ClusterNetwork,
     /// The prefix length of each node's IPv4 pod CIDR.
     pub node_mask: u8,
+    /// How long an Event is kept after it last occurred.
+    pub event_ttl: Duration,
     /// Whether there is an API server at all. Simulations have none.
     pub serves_api: bool,
     /// Where the replicas serve the API: address and port, sorted.
@@ -43,6 +46,7 @@ impl Default for Settings {
             cluster_cidr: ClusterNetwork::DEFAULT_PODS,
             service_cidr: ClusterNetwork::DEFAULT_SERVICES,
             node_mask: 24,
+            event_ttl: Duration::from_secs(3600),
             serves_api: false,
             api_endpoints: Vec::new(),
             root_ca_pem: String::new(),
@@ -68,6 +72,7 @@ pub struct View<'a> {
     pub kinds: &'a Kinds,
     /// The responses to the requests of earlier plans.
     pub responses: &'a ApiResponses,
+    pub indexes: &'a Indexes,
     /// Called with the error if an object cannot be decoded but the controller can continue.
     pub on_decode_error: &'a dyn Fn(&Error),
 }

@@ -91,14 +91,11 @@ fn is_mirrored(endpoints: &Endpoints) -> bool {
 }
 
 fn mirrored(view: &View<'_>, key: &WorkKey) -> Result<Vec<Stored<EndpointSlice>>, Error> {
+    let labels = [(MANAGED_BY, MANAGER), (SERVICE_NAME, &*key.name)];
     let slices = view
         .snapshot
-        .list(ENDPOINT_SLICES, Some(&key.namespace), None);
-    let ours = slices.filter(|it| {
-        it.header.label(MANAGED_BY) == Some(MANAGER)
-            && it.header.label(SERVICE_NAME) == Some(&*key.name)
-            && !it.header.deleting
-    });
+        .by_labels(ENDPOINT_SLICES, &key.namespace, &labels);
+    let ours = slices.into_iter().filter(|it| !it.header.deleting);
     ours.map(typed).collect()
 }
 

@@ -52,17 +52,7 @@ impl Port {
 
 /// Maps a pod to the Services that select it.
 pub fn pod_to_services(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
-    let services = view.list_decodable::<Service>(Some(&object.key.namespace));
-    let selecting = services.iter().filter(|service| {
-        selector(service).is_some_and(|selector| {
-            selector
-                .iter()
-                .all(|(key, value)| object.header.label(key) == Some(value))
-        })
-    });
-    selecting
-        .map(|service| WorkKey::for_object(&service.object))
-        .collect()
+    view.selecting::<Service>(object)
 }
 
 /// The Service's selector. `None` if its endpoints are managed externally.
@@ -80,14 +70,13 @@ pub fn selected_pods(
     let Some(selector) = selector(service) else {
         return Vec::new();
     };
+    let labels: Vec<(&str, &str)> = selector
+        .iter()
+        .map(|(key, value)| (key.as_str(), value.as_str()))
+        .collect();
     let mut pods = Vec::new();
-    for object in view.snapshot.list(PODS, Some(service.namespace()), None) {
-        let header = &object.header;
-        let matches = selector
-            .iter()
-            .all(|(key, value)| header.label(key) == Some(value));
-        if matches
-            && (with_terminating || !header.deleting)
+    for object in view.snapshot.by_labels(PODS, service.namespace(), &labels) {
+        if (with_terminating || !object.header.deleting)
             && let Some(pod) = view.try_decode::<Pod>(object)
             && !is_finished(&pod)
             && pod_ip(&pod, false).or(pod_ip(&pod, true)).is_some()

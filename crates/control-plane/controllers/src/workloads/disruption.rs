@@ -20,7 +20,7 @@ use serde_json::json;
 pub use self::stale::StaleTargets;
 use crate::framework::pods::is_ready;
 use crate::framework::prelude::*;
-use crate::framework::selector::selects;
+use crate::framework::selector::selected;
 
 /// How long an evicted pod that has not been deleted yet counts as disrupted.
 const DELETION_TIMEOUT_MS: u64 = 120_000;
@@ -69,26 +69,16 @@ type Budget = Stored<PodDisruptionBudget>;
 
 /// Maps a pod to the budgets that select it.
 fn budgets_of(view: &View<'_>, pod: &Object) -> Vec<WorkKey> {
-    let budgets = view.list_decodable::<PodDisruptionBudget>(Some(&pod.key.namespace));
-    budgets
-        .iter()
-        .filter(|budget| selects_pod(budget, pod))
-        .map(|budget| WorkKey::for_object(&budget.object))
-        .collect()
+    view.selecting::<PodDisruptionBudget>(pod)
 }
 
-/// A missing selector selects nothing, and an empty one selects everything.
-fn selects_pod(budget: &PodDisruptionBudget, pod: &Object) -> bool {
-    let selector = budget.spec.as_ref().and_then(|it| it.selector.as_ref());
-    selector.is_some_and(|selector| selects(selector, &pod.header.labels))
-}
-
-/// The pods that a budget selects. Labels are read from headers, so other pods are not decoded.
+/// The pods that a budget selects. A missing selector selects nothing, and an empty one selects everything.
 fn pods_of(view: &View<'_>, budget: &Budget) -> Result<Vec<Stored<Pod>>, Error> {
-    let pods = view.snapshot.list(PODS, Some(budget.namespace()), None);
-    pods.filter(|pod| selects_pod(budget, pod))
-        .map(crate::framework::view::typed::<Pod>)
-        .collect()
+    let Some(selector) = budget.spec.as_ref().and_then(|it| it.selector.as_ref()) else {
+        return Ok(Vec::new());
+    };
+    let pods = selected(view.snapshot, PODS, budget.namespace(), selector);
+    pods.into_iter().map(typed::<Pod>).collect()
 }
 
 fn update(

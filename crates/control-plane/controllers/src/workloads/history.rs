@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use crate::framework::ownership::{adopt, is_orphan};
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
-use crate::framework::selector::selects;
+use crate::framework::selector::selected;
 use crate::workloads::hash::template_hash;
 
 /// The maximum length of the owner's name within a revision's name, which leaves room for the hash.
@@ -36,9 +36,13 @@ where
 {
     let mut found = view.controlled::<ControllerRevision>(owner.uid())?;
     if owner.metadata().deletion_timestamp.is_none() {
-        for object in (view.snapshot).list(CONTROLLER_REVISIONS, Some(owner.namespace()), None) {
-            let header = &object.header;
-            if !header.deleting && selects(selector, &header.labels) && is_orphan(&object) {
+        for object in selected(
+            view.snapshot,
+            CONTROLLER_REVISIONS,
+            owner.namespace(),
+            selector,
+        ) {
+            if !object.header.deleting && is_orphan(&object) {
                 adopt(&object, &to_value(&controller_ref(owner)), plan);
                 found.push(typed(object)?);
             }

@@ -13,8 +13,8 @@ use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
-    ApiRequest, ApiResponse, ApiResponses, CONTROLLERS, Error, Plan, Propagation, Settings, View,
-    Write, served_kinds,
+    ApiRequest, ApiResponse, ApiResponses, CONTROLLERS, Error, Indexes, Plan, Propagation,
+    Settings, View, Write, served_kinds,
 };
 use kontiki_kinds::{Kinds, by_resource};
 use kontiki_registry::testing::{fixture_writer, ready, update_op};
@@ -57,6 +57,7 @@ pub struct World {
     /// Without it, all API requests fail.
     pub api: Option<Api>,
     responses: ApiResponses,
+    indexes: Indexes,
     queue: WorkQueue,
 }
 
@@ -138,6 +139,7 @@ impl World {
             history: None,
             api: None,
             responses: ApiResponses::new(),
+            indexes: Indexes::default(),
             queue: WorkQueue::default(),
         }
     }
@@ -354,6 +356,7 @@ impl World {
             settings: &settings,
             kinds: &kinds,
             responses: &self.responses,
+            indexes: &self.indexes,
             on_decode_error: &|_| (),
         };
         let only = self.only;

@@ -3,7 +3,6 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_state::Snapshot;
 use serde_json::Value;
@@ -104,14 +103,11 @@ pub(crate) fn endpoints(
     port: &str,
 ) -> Vec<Address> {
     let mut ready = Vec::new();
-    for object in snapshot.list(resources::ENDPOINT_SLICES, Some(namespace), None) {
+    let labels = [(SERVICE_LABEL, service)];
+    for object in snapshot.by_labels(resources::ENDPOINT_SLICES, namespace, &labels) {
         let Ok(slice) = object.typed::<Value>() else {
             continue;
         };
-        let mut labels = Meta::new(&slice).labels();
-        if !labels.any(|label| label == (SERVICE_LABEL, service)) {
-            continue;
-        }
         let ports = slice["ports"].as_array().into_iter().flatten();
         let number = ports
             .filter(|service_port| service_port["name"].as_str().unwrap_or_default() == port)

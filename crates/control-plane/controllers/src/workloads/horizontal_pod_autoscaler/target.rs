@@ -10,6 +10,7 @@ use kontiki_scheme::kind::{Kind, Subresource};
 use serde_json::{Value, json};
 
 use crate::framework::prelude::*;
+use crate::framework::selector_index::select;
 
 /// The scaled object and its scale subresource.
 pub struct Target {
@@ -81,9 +82,8 @@ pub fn pods(
     namespace: &str,
     selector: &LabelSelector,
 ) -> Result<Vec<Stored<Pod>>, Error> {
-    let pods = view.snapshot.list(PODS, Some(namespace), None);
-    let selected = pods.filter(|pod| selector.matches(&pod.header.labels));
-    selected.map(typed).collect()
+    let pods = select(view.snapshot, PODS, namespace, selector);
+    pods.into_iter().map(typed).collect()
 }
 
 /// The autoscalers whose targets select any of these pods, formatted for the message of a condition.

@@ -1,0 +1,146 @@
+//! Indexes that outlive a view, because building them for each change would take as long as not having them.
+//!
+//! Before an index answers, it catches up with the view's snapshot by the difference to the objects that it saw last. So the
+//! answer only depends on that snapshot, and controllers remain pure functions.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use k8s_openapi::Resource;
+use k8s_openapi::api::apps::v1::{DaemonSet, Deployment, ReplicaSet, StatefulSet};
+use k8s_openapi::api::batch::v1::Job;
+use k8s_openapi::api::core::v1::{ReplicationController, Service};
+use k8s_openapi::api::policy::v1::PodDisruptionBudget;
+use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_base::resources::ResourceId;
+use kontiki_state::{Collection, Difference, Object};
+use serde::de::DeserializeOwned;
+
+use crate::WorkKey;
+use crate::framework::selector_index::SelectorIndex;
+use crate::framework::view::{View, resource_of};
+
+/// The indexes that views share. Whoever makes views keeps one of these.
+#[derive(Default)]
+pub struct Indexes {
+    selectors: RefCell<BTreeMap<ResourceId, (Collection, SelectorIndex)>>,
+}
+
+/// A kind whose objects select others in their namespace by labels.
+pub trait Selects: Resource + DeserializeOwned + Send + Sync + 'static {
+    /// `None` if the object selects nothing.
+    fn selector(&self) -> Option<LabelSelector>;
+}
+
+impl View<'_> {
+    /// The keys of the objects of kind `T` that select `object`. Undecodable ones select nothing.
+    pub(crate) fn selecting<T: Selects>(&self, object: &Object) -> Vec<WorkKey> {
+        let resource = resource_of::<T>();
+        let current = self.snapshot.collection(&resource);
+        let mut selectors = self.indexes.selectors.borrow_mut();
+        let (seen, index) = selectors.entry(resource).or_default();
+        for Difference { old, new } in seen.diff(&current) {
+            if let Some(old) = old {
+                index.remove(&old.key.namespace, &old.key.name);
+            }
+            if let Some(new) = new
+                && let Some(decoded) = self.try_decode::<T>(Arc::clone(new))
+                && let Some(selector) = decoded.selector()
+            {
+                index.insert(&new.key.namespace, &new.key.name, selector);
+            }
+        }
+        *seen = current;
+        let namespace = &object.key.namespace;
+        let names = index.matching(namespace, &object.header.labels).into_iter();
+        names
+            .map(|name| WorkKey::new(Arc::clone(namespace), name))
+            .collect()
+    }
+}
+
+impl Selects for Service {
+    fn selector(&self) -> Option<LabelSelector> {
+        let labels = self.spec.as_ref()?.selector.as_ref()?;
+        (!labels.is_empty()).then(|| LabelSelector::from_map(labels))
+    }
+}
+
+impl Selects for ReplicationController {
+    fn selector(&self) -> Option<LabelSelector> {
+        let labels = self.spec.as_ref()?.selector.as_ref();
+        labels.map(LabelSelector::from_map)
+    }
+}
+
+impl Selects for PodDisruptionBudget {
+    fn selector(&self) -> Option<LabelSelector> {
+        LabelSelector::from_object(self.spec.as_ref()?.selector.as_ref()?).ok()
+    }
+}
+
+impl Selects for Job {
+    fn selector(&self) -> Option<LabelSelector> {
+        LabelSelector::from_object(self.spec.as_ref()?.selector.as_ref()?).ok()
+    }
+}
+
+/// Implements the trait for kinds whose `spec.selector` is required.
+macro_rules! selects_by_spec {
+    ($($kind:ty),*) => {$(
+        impl Selects for $kind {
+            fn selector(&self) -> Option<LabelSelector> {
+                LabelSelector::from_object(&self.spec.selector).ok()
+            }
+        }
+    )*};
+}
+selects_by_spec!(DaemonSet, Deployment, ReplicaSet, StatefulSet);
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::resources::{NAMESPACES, SERVICES};
+    use kontiki_state::{Header, Key, Snapshot};
+    use serde_json::json;
+
+    use super::*;
+    use crate::Plan;
+    use crate::framework::testing::{TestStore, with_view};
+
+    #[test]
+    fn answer_only_depends_on_the_snapshot() {
+        let store = TestStore::default();
+        let apply = |write: &dyn Fn(&mut Plan)| {
+            let mut plan = Plan::default();
+            write(&mut plan);
+            store.apply(plan);
+            store.snapshot()
+        };
+        let namespace = json!({"metadata": {"name": "default"}});
+        let empty = apply(&|plan| plan.create_value(NAMESPACES, namespace.clone()));
+        let service = json!({"metadata": {"name": "web", "namespace": "default"},
+            "spec": {"selector": {"app": "web"}, "ports": [{"port": 80}]}});
+        let created = apply(&|plan| plan.create_value(SERVICES, service.clone()));
+        let stored = created.find(SERVICES, "default", "web").unwrap();
+        let changed = apply(&|plan| {
+            plan.edit(&stored, |it| it["spec"]["selector"]["app"] = json!("db"));
+        });
+
+        let header = Header {
+            labels: vec![("app".into(), "web".into())],
+            ..Header::default()
+        };
+        let key = Key::new(ResourceId::new("pods"), "default", "web-1");
+        let pod = Object::new(key, 1, 1, header, "{}".into());
+        let indexes = Indexes::default();
+        let num_selecting = |snapshot: &Snapshot| {
+            with_view(snapshot, |view| {
+                let indexes = &indexes;
+                View { indexes, ..*view }.selecting::<Service>(&pod).len()
+            })
+        };
+        let snapshots = [&empty, &created, &changed, &created, &created, &empty];
+        assert_eq!(snapshots.map(num_selecting), [0, 1, 0, 1, 1, 0]);
+    }
+}
