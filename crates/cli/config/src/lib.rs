@@ -3,6 +3,7 @@
 
 mod backup;
 mod brief;
+mod duration;
 mod gateway;
 mod scheduling;
 mod shared_address;
@@ -10,6 +11,7 @@ mod shared_address;
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 pub use gateway::GatewayConfig;
@@ -23,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::backup::{BackupConfig, S3Config};
 pub use self::brief::without_defaults;
+pub use self::duration::parse_duration;
 
 /// The directory of a replica's Raft log and state, below its data directory.
 pub const STORE: &str = "store";
@@ -76,6 +79,8 @@ pub struct ServerConfig {
     pub node_port_first: u16,
     /// Last port of NodePort services.
     pub node_port_last: u16,
+    /// How long Events are kept after they last occurred, such as `30m`; defaults to an hour.
+    pub event_ttl: Option<String>,
     /// Whether webhooks and aggregated API servers may have loopback addresses of this machine. If so, anyone who can configure
     /// a webhook can connect to all local services.
     pub allow_loopback_extensions: bool,
@@ -240,6 +245,7 @@ impl Default for ServerConfig {
             service_cidr: "10.96.0.0/16".into(),
             node_port_first: 30000,
             node_port_last: 32767,
+            event_ttl: None,
             allow_loopback_extensions: false,
             token_auth_file: None,
             authentication_config: None,
@@ -363,6 +369,7 @@ impl ServerConfig {
         }
         self.complete_shared_address()?;
         self.encrypted_resources()?;
+        self.event_ttl()?;
         if self.node_port_first > self.node_port_last {
             bail!("node-port-first must not be greater than node-port-last");
         }
@@ -405,6 +412,12 @@ impl ServerConfig {
         settings
             .map(|(name, value)| (name.to_owned(), value))
             .into()
+    }
+
+    /// The parsed `event-ttl`, if it is set.
+    pub fn event_ttl(&self) -> Result<Option<Duration>> {
+        let ttl = self.event_ttl.as_deref().map(parse_duration);
+        ttl.transpose().context("event-ttl")
     }
 
     pub fn pod_network(&self) -> Result<ClusterNetwork> {
@@ -482,6 +495,18 @@ mod tests {
             error.contains("listen-adress") && !error.contains('\n'),
             "{error}"
         );
+    }
+
+    #[test]
+    fn event_ttl_is_a_duration_and_only_written_if_set() {
+        let parse = |text: &str| toml::from_str::<ServerConfig>(text).unwrap().complete();
+        let config = parse("event-ttl = '1h30m0s'").unwrap();
+        assert_eq!(config.event_ttl().unwrap(), Some(Duration::from_secs(5400)));
+        for invalid in ["event-ttl = '60'", "event-ttl = '0s'"] {
+            assert_eq!(parse(invalid).unwrap_err().to_string(), "event-ttl");
+        }
+        let written = toml::to_string(&ServerConfig::default()).unwrap();
+        assert!(!written.contains("event-ttl"), "{written}");
     }
 
     #[test]

@@ -391,10 +391,12 @@ fn manager_options(
     let (consensus, dispatcher) = (consensus.clone(), dispatcher.clone());
     let authorities = authorities.clone();
     let pod_listen = config.pod_relay.or(config.pod_listen);
+    let defaults = kontiki_controllers::Settings::default();
     let settings = kontiki_controllers::Settings {
         cluster_cidr: config.pod_network()?,
         service_cidr: config.service_network()?,
-        ..kontiki_controllers::Settings::default()
+        event_ttl: config.event_ttl()?.unwrap_or(defaults.event_ttl),
+        ..defaults
     };
     let profiles = config.scheduler_profiles.iter();
     Ok(kontiki_controller_manager::Options {

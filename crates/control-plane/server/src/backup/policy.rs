@@ -3,14 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
-use kontiki_config::BackupConfig;
+use anyhow::{Context, Result, ensure};
+use kontiki_config::{BackupConfig, parse_duration};
 
 use super::encryption::Recipients;
 use super::s3;
 use super::store::Store;
-
-const MAX_INTERVAL: Duration = Duration::from_secs(366 * 86_400);
 
 /// A validated [`BackupConfig`].
 pub(super) struct Policy {
@@ -34,36 +32,12 @@ impl Policy {
         );
         let s3 = config.s3.clone().unwrap_or_default();
         Ok(Self {
-            interval: parse_interval(&config.interval).context("backup.interval")?,
+            interval: parse_duration(&config.interval).context("backup.interval")?,
             keep: config.keep,
             recipients: Recipients::parse(&config.recipients).context("backup.recipients")?,
             store: Store::open(Path::new(&config.to), &s3).context("backup.s3")?,
         })
     }
-}
-
-/// Parses numbers with units, as in `1h30m`.
-fn parse_interval(text: &str) -> Result<Duration> {
-    let mut seconds = 0_u64;
-    for part in text.split_inclusive(char::is_alphabetic) {
-        let units = [("s", 1), ("m", 60), ("h", 3600), ("d", 86_400)];
-        let parsed = units.into_iter().find_map(|(unit, unit_s)| {
-            let number: u32 = part.strip_suffix(unit)?.parse().ok()?;
-            Some(u64::from(number) * unit_s)
-        });
-        let Some(part_s) = parsed else {
-            bail!(
-                "invalid duration {text:?}: expected whole numbers with s, m, h or d, as in 1h30m"
-            );
-        };
-        seconds = seconds.saturating_add(part_s);
-    }
-    let interval = Duration::from_secs(seconds);
-    ensure!(
-        !interval.is_zero() && interval <= MAX_INTERVAL,
-        "must be between a second and a year"
-    );
-    Ok(interval)
 }
 
 #[cfg(test)]
