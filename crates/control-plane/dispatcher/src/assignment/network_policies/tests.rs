@@ -1,5 +1,8 @@
 //! Tests of the network policies that agents are sent.
 
+use std::net::Ipv4Addr;
+
+use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, Rule};
 use serde_json::{Value, json};
 
 use super::*;
