@@ -129,6 +129,16 @@ fn load_balancers_and_ingresses_do_not_share_ports() {
         create_load_balancer(&mut world, name, port);
         assert_eq!(has_address(&world, name), expected, "{name}");
     }
+    world.advance(1000);
+    create_load_balancer(&mut world, "next", 5432);
+    assert!(!has_address(&world, "next"));
+    world.edit_and_settle("services", "default", "db", |service| {
+        let spec = service["spec"].as_object_mut().unwrap();
+        spec.retain(|field, _| field.starts_with("clusterIP") || field.starts_with("ipFamil"));
+        spec.insert("type".into(), json!("ClusterIP"));
+        spec.insert("ports".into(), json!([{"port": 5432, "protocol": "TCP"}]));
+    });
+    assert!(!has_address(&world, "db") && has_address(&world, "next"));
 }
 
 #[test]
