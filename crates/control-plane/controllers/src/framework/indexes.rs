@@ -4,7 +4,7 @@
 //! answer only depends on that snapshot, and controllers remain pure functions.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::Resource;
@@ -25,6 +25,8 @@ use crate::framework::view::{View, resource_of};
 #[derive(Default)]
 pub struct Indexes {
     selectors: RefCell<BTreeMap<ResourceId, (Collection, SelectorIndex)>>,
+    /// The addresses in the status of every Ingress and Gateway, and the nodes that they were taken from.
+    pub(crate) proxy_addresses: RefCell<(Collection, BTreeSet<String>)>,
 }
 
 /// A kind whose objects select others in their namespace by labels.

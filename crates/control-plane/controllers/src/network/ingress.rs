@@ -75,8 +75,20 @@ impl Controller for IngressAddresses {
     }
 }
 
-/// The sorted addresses of the ready nodes that run a proxy.
+/// The sorted addresses of the ready nodes that run a proxy. A change of a node reconciles all Ingresses, which share one pass
+/// over the nodes.
 pub(crate) fn addresses(view: &View<'_>) -> BTreeSet<String> {
+    let nodes = view.snapshot.collection(NODES);
+    let mut cached = view.indexes.proxy_addresses.borrow_mut();
+    let (seen, addresses) = &mut *cached;
+    if seen.diff(&nodes).next().is_some() {
+        *addresses = collect_addresses(view);
+    }
+    *seen = nodes;
+    addresses.clone()
+}
+
+fn collect_addresses(view: &View<'_>) -> BTreeSet<String> {
     let nodes = view.list_decodable::<Node>(None);
     let serving = nodes.iter().filter(|node| {
         is_ready(node)
