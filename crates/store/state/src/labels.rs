@@ -85,10 +85,15 @@ impl LabelIndex {
         let Some(member) = Member::of(object) else {
             return;
         };
-        if self.names(member.group).next().is_none() {
-            for label in label_hashes(object) {
-                self.groups.insert((label, member.group));
-            }
+        // A group has entries for all of its labels or for none. A lookup, unlike a range of members, does not allocate.
+        let mut entries = label_hashes(object)
+            .map(|label| (label, member.group))
+            .peekable();
+        if entries
+            .peek()
+            .is_some_and(|first| !self.groups.contains(first))
+        {
+            self.groups.extend(entries);
         }
         self.members.insert(member);
     }
