@@ -191,10 +191,7 @@ fn is_ready(node: &Object) -> bool {
 
 /// Only needs the selectable fields of the header, so the pod is not decoded.
 fn is_running(pod: &Object) -> bool {
-    pod.header
-        .fields
-        .iter()
-        .any(|(field, value)| &**field == "status.phase" && &**value == PodPhase::Running.as_str())
+    pod.header.field("status.phase") == Some(PodPhase::Running.as_str())
 }
 
 impl CallInterceptor {

@@ -56,20 +56,19 @@ fn encode_event(event: &Event) -> proto::FeedEvent {
 }
 
 fn encode_object(object: &Object) -> proto::FeedObject {
-    let map = |pairs: &[(Arc<str>, Arc<str>)]| {
-        pairs
-            .iter()
-            .map(|(name, value)| (name.to_string(), value.to_string()))
-            .collect()
-    };
+    let (labels, fields) = (object.header.labels.iter(), object.header.fields.iter());
     proto::FeedObject {
         namespace: object.key.namespace.to_string(),
         name: object.key.name.to_string(),
         uid: object.header.uid.to_string(),
         revision: object.revision,
         created_revision: object.created,
-        labels: map(&object.header.labels),
-        fields: map(&object.header.fields),
+        labels: labels
+            .map(|(key, value)| (key.to_string(), value.to_string()))
+            .collect(),
+        fields: fields
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
         json: object.bytes(),
     }
 }
@@ -119,7 +118,7 @@ fn object(resource: &ResourceId, message: proto::FeedObject) -> Result<Arc<Objec
     let header = Header {
         uid: message.uid.into(),
         labels: pairs(message.labels),
-        fields: pairs(message.fields),
+        fields: kontiki_state::Fields::new(&pairs(message.fields)),
         ..Header::default()
     };
     let (revision, created) = (message.revision, message.created_revision);
@@ -158,7 +157,7 @@ mod tests {
         let header = Header {
             uid: text("u"),
             labels: vec![(text("a"), text("b")), (text("c"), text("d"))],
-            fields: vec![(text("spec.nodeName"), text("n1"))],
+            fields: kontiki_state::Fields::new(&[("spec.nodeName", "n1")]),
             ..Header::default()
         };
         let json = Bytes::from_static(br#"{"metadata":{"name":"web"}}"#);

@@ -153,11 +153,7 @@ pub fn header_of(kind: &Kind, object: &Value) -> Header {
     Header {
         uid: meta.uid().into(),
         labels,
-        fields: kind
-            .fields(object)
-            .into_iter()
-            .map(|(path, value)| (path.into(), value.into()))
-            .collect(),
+        fields: kontiki_state::Fields::new(&kind.fields(object)),
         owners: meta.owner_uids().map(Arc::from).collect(),
         deleting: meta.is_deleting(),
     }
@@ -199,7 +195,7 @@ mod tests {
         let expected = Header {
             uid: "u".into(),
             labels: vec![("a".into(), "1".into()), ("b".into(), "2".into())],
-            fields: vec![("type".into(), "Opaque".into())],
+            fields: kontiki_state::Fields::new(&[("type", "Opaque")]),
             owners: vec!["o".into()],
             deleting: true,
         };

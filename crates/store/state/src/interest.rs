@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kontiki_base::resources::ResourceId;
 use parking_lot::{Mutex, RwLock};
 
-use crate::{Event, INDEXED_FIELDS, Object, Revision};
+use crate::{Event, INDEXED_FIELDS, Revision};
 
 /// Selects the changes that a subscriber is notified of. By default, these are all changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -307,14 +307,14 @@ impl Interests {
                 Arc::clone(&key.name),
             ));
             for field in INDEXED_FIELDS {
-                let value_of = |object: &Object| crate::tree::value(&object.header, field);
-                let (old, new) = (
-                    event.previous.as_deref().and_then(value_of),
-                    value_of(object),
-                );
-                let moved = old.filter(|old| Some(old) != new.as_ref());
+                let old = event
+                    .previous
+                    .as_ref()
+                    .and_then(|it| it.header.field(field));
+                let new = object.header.field(field);
+                let moved = old.filter(|old| Some(*old) != new);
                 for value in moved.into_iter().chain(new) {
-                    add_slot(&Slot::Field(resource.clone(), field, value));
+                    add_slot(&Slot::Field(resource.clone(), field, value.into()));
                 }
             }
         }

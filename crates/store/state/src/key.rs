@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kontiki_base::resources::ResourceId;
 use serde::{Deserialize, Serialize};
 
-use crate::strings;
+use crate::{Fields, strings};
 
 /// Resource, namespace and name. Keys are sorted in this order, and so are lists.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -60,8 +60,7 @@ pub struct Header {
     #[serde(deserialize_with = "strings::interned_pairs")]
     pub labels: Vec<(Arc<str>, Arc<str>)>,
     /// Selectable fields beyond name and namespace, such as `spec.nodeName`.
-    #[serde(deserialize_with = "strings::interned_pairs")]
-    pub fields: Vec<(Arc<str>, Arc<str>)>,
+    pub fields: Fields,
     /// Uids of `metadata.ownerReferences`.
     #[serde(deserialize_with = "strings::interned_list")]
     pub owners: Vec<Arc<str>>,
@@ -76,28 +75,24 @@ impl Header {
 
     /// The value of a selectable field.
     pub fn field(&self, path: &str) -> Option<&str> {
-        find(&self.fields, path)
+        self.fields.get(path)
     }
 
     /// Sets or adds a selectable field.
     pub fn set_field(&mut self, path: &str, value: &str) {
-        match self
-            .fields
-            .iter_mut()
-            .find(|(existing, _)| **existing == *path)
-        {
-            Some((_, existing)) if **existing == *value => {}
-            Some((_, existing)) => *existing = value.into(),
-            None => self.fields.push((path.into(), value.into())),
-        }
+        self.fields.set(path, value);
+    }
+
+    /// The labels, followed by the fields.
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&str, &str)> {
+        let labels = self.labels.iter().map(|(key, value)| (&**key, &**value));
+        labels.chain(self.fields.iter())
     }
 
     /// Upper bound of the encoded size.
     pub(crate) fn size_bytes(&self) -> usize {
         let pairs: usize = self
-            .labels
-            .iter()
-            .chain(&self.fields)
+            .pairs()
             .map(|(key, value)| key.len() + value.len() + 4)
             .sum();
         let owners: usize = self.owners.iter().map(|uid| uid.len() + 4).sum();

@@ -11,6 +11,7 @@
 
 mod collection;
 pub mod command;
+mod fields;
 pub mod format;
 pub mod history;
 mod interest;
@@ -31,6 +32,7 @@ mod wire;
 
 pub use collection::{Collection, Difference};
 pub use command::{Command, Op, Precondition, Proposal};
+pub use fields::Fields;
 pub use interest::{FanOut, Interest, Listener, Subscription, Waker};
 pub use key::{Header, Key};
 pub use machine::{Applied, State, StatePosition};

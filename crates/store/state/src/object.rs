@@ -297,7 +297,7 @@ fn checksum(key: &Key, header: &Header, bytes: &[u8]) -> u32 {
         crc.update(part.as_bytes());
         crc.update(&[0xff]);
     }
-    for (name, value) in header.labels.iter().chain(&header.fields) {
+    for (name, value) in header.pairs() {
         crc.update(name.as_bytes());
         crc.update(&[0xfe]);
         crc.update(value.as_bytes());

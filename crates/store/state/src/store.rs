@@ -146,7 +146,7 @@ mod tests {
     }
 
     fn on_node(node: &str) -> Header {
-        let fields = vec![(Arc::from("spec.nodeName"), Arc::from(node))];
+        let fields = crate::Fields::new(&[("spec.nodeName", node)]);
         Header {
             uid: Arc::from("u"),
             fields,

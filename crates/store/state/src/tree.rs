@@ -9,7 +9,7 @@ use equivalent::Comparable;
 use imbl::{OrdMap, OrdSet};
 
 use crate::labels::LabelIndex;
-use crate::{Header, INDEXED_FIELDS, Key, Object};
+use crate::{Header, INDEXED_FIELDS, Key, Object, intern};
 
 /// Namespace and name: an object's key within its resource's tree.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -97,10 +97,9 @@ impl Tree {
     pub(crate) fn put(&mut self, object: &Arc<Object>, previous: Option<&Object>) {
         let path = Path::from_key(&object.key);
         for (index, field) in self.fields.iter_mut().zip(INDEXED_FIELDS) {
-            let old = previous.and_then(|previous| value(&previous.header, field));
-            let new = value(&object.header, field);
-            if old != new {
-                if let Some(value) = old {
+            let old = previous.and_then(|previous| previous.header.field(field));
+            if old != object.header.field(field) {
+                if let Some(value) = previous.and_then(|previous| value(&previous.header, field)) {
                     let removed = index.remove(&Indexed {
                         value,
                         target: path.clone(),
@@ -111,7 +110,7 @@ impl Tree {
                         object.key
                     );
                 }
-                if let Some(value) = new {
+                if let Some(value) = value(&object.header, field) {
                     index.insert(Indexed {
                         value,
                         target: path.clone(),
@@ -150,11 +149,7 @@ impl Tree {
     }
 }
 
-/// The shared value of a header's field.
+/// The value of a header's field, shared by all index entries that have it.
 pub(crate) fn value(header: &Header, field: &str) -> Option<Arc<str>> {
-    header
-        .fields
-        .iter()
-        .find(|(name, _)| &**name == field)
-        .map(|(_, value)| Arc::clone(value))
+    header.field(field).map(|text| intern::pool().intern(text))
 }

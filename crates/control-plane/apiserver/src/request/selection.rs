@@ -135,7 +135,7 @@ impl Lookup for HeaderFields<'_> {
         match field {
             "metadata.name" => Some(&self.0.key.name),
             "metadata.namespace" => Some(&self.0.key.namespace),
-            field => self.0.header.fields.lookup(field),
+            field => self.0.header.field(field),
         }
     }
 }

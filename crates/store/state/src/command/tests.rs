@@ -12,7 +12,7 @@ fn header() -> Header {
     Header {
         uid: Arc::from("0b8c"),
         labels: vec![(Arc::from("app"), Arc::from("web"))],
-        fields: vec![(Arc::from("spec.nodeName"), Arc::from("n1"))],
+        fields: crate::Fields::new(&[("spec.nodeName", "n1")]),
         owners: vec![Arc::from("77aa")],
         deleting: true,
     }

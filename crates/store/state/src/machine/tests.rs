@@ -10,7 +10,7 @@ fn key(name: &str) -> Key {
 }
 
 fn header(uid: &str, node: &str) -> Header {
-    let fields = vec![(Arc::from("spec.nodeName"), Arc::from(node))];
+    let fields = crate::Fields::new(&[("spec.nodeName", node)]);
     Header {
         uid: Arc::from(uid),
         fields,

@@ -20,7 +20,7 @@ fn sample() -> Snapshot {
     for (namespace, name, node) in objects {
         let header = Header {
             uid: Arc::from(format!("{namespace}-{name}")),
-            fields: vec![(Arc::from("spec.nodeName"), Arc::from(node))],
+            fields: crate::Fields::new(&[("spec.nodeName", node)]),
             owners: vec![Arc::from(format!("owner-of-{name}"))],
             ..Header::default()
         };
