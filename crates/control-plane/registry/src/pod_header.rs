@@ -79,7 +79,6 @@ pub(crate) fn add_private_fields(header: &mut Header, pod: &Value) {
         (CONSTRAINTS_DIGEST, digest(pod)),
         (SOLE_CONTROLLER, controller(pod)),
     ];
-    header.fields.reserve_exact(fields.len());
     for (name, value) in fields {
         if let Some(value) = value {
             header.set_field(name, &value);

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use equivalent::Comparable;
 use imbl::{OrdMap, OrdSet};
 
-use crate::{Header, INDEXED_FIELDS, Key, Object};
+use crate::labels::LabelIndex;
+use crate::{Header, INDEXED_FIELDS, Key, Object, intern};
 
 /// Namespace and name: an object's key within its resource's tree.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -84,6 +85,7 @@ pub(crate) struct Tree {
     pub(crate) objects: OrdMap<Path, Arc<Object>>,
     /// One index for each of `INDEXED_FIELDS`, in its order.
     pub(crate) fields: [OrdSet<Indexed<Path>>; INDEXED_FIELDS.len()],
+    pub(crate) labels: LabelIndex,
 }
 
 impl Tree {
@@ -95,10 +97,9 @@ impl Tree {
     pub(crate) fn put(&mut self, object: &Arc<Object>, previous: Option<&Object>) {
         let path = Path::from_key(&object.key);
         for (index, field) in self.fields.iter_mut().zip(INDEXED_FIELDS) {
-            let old = previous.and_then(|previous| value(&previous.header, field));
-            let new = value(&object.header, field);
-            if old != new {
-                if let Some(value) = old {
+            let old = previous.and_then(|previous| previous.header.field(field));
+            if old != object.header.field(field) {
+                if let Some(value) = previous.and_then(|previous| value(&previous.header, field)) {
                     let removed = index.remove(&Indexed {
                         value,
                         target: path.clone(),
@@ -109,7 +110,7 @@ impl Tree {
                         object.key
                     );
                 }
-                if let Some(value) = new {
+                if let Some(value) = value(&object.header, field) {
                     index.insert(Indexed {
                         value,
                         target: path.clone(),
@@ -117,6 +118,7 @@ impl Tree {
                 }
             }
         }
+        self.labels.put(object, previous);
         let replaced = self.objects.insert(path, Arc::clone(object));
         assert_eq!(replaced.is_some(), previous.is_some(), "{:?}", object.key);
     }
@@ -137,6 +139,7 @@ impl Tree {
                 );
             }
         }
+        self.labels.remove(object);
         let removed = self.objects.remove(&path);
         assert!(
             removed.is_some(),
@@ -146,11 +149,7 @@ impl Tree {
     }
 }
 
-/// The shared value of a header's field.
+/// The value of a header's field, shared by all index entries that have it.
 pub(crate) fn value(header: &Header, field: &str) -> Option<Arc<str>> {
-    header
-        .fields
-        .iter()
-        .find(|(name, _)| &**name == field)
-        .map(|(_, value)| Arc::clone(value))
+    header.field(field).map(|text| intern::pool().intern(text))
 }

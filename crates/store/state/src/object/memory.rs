@@ -25,7 +25,7 @@ impl Object {
     pub(crate) fn unshared_bytes(&self) -> usize {
         let header = &self.header;
         let lists = size_of_val(&*header.labels)
-            + size_of_val(&*header.fields)
+            + header.fields.memory_bytes()
             + size_of_val(&*header.owners);
         let strings = self.key.name.len() + header.uid.len();
         size_of::<Self>() + COUNTS_BYTES + lists + strings + self.content.delta_bytes().unwrap_or(0)
@@ -54,7 +54,7 @@ impl Object {
         let (mut key, mut header) = (self.key.clone(), self.header.clone());
         let mut pool = intern::pool();
         key.namespace = pool.intern(&key.namespace);
-        for (name, value) in header.labels.iter_mut().chain(&mut header.fields) {
+        for (name, value) in &mut header.labels {
             *name = pool.intern(name);
             *value = pool.intern(value);
         }
