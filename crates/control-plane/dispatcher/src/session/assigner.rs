@@ -6,7 +6,7 @@ use std::future::pending;
 use std::sync::Arc;
 
 use kontiki_base::metrics::METRICS;
-use kontiki_base::resources::{PERSISTENT_VOLUMES, PODS, ResourceId};
+use kontiki_base::resources::{NETWORK_POLICIES, PERSISTENT_VOLUMES, PODS, ResourceId};
 use kontiki_feed::Offer;
 use kontiki_proto::node::{Assignment, AssignmentChange, Hello};
 use kontiki_state::{Interest, Key, Revision, Snapshot, Subscription};
@@ -39,6 +39,8 @@ pub(super) struct Assigner {
     sent: SentObjects,
     policies: watch::Receiver<Arc<PolicySet>>,
     sent_policies: SentPolicies,
+    /// Whether a pod was sent while a new policy had yet to be resolved. That policy may isolate it, so it waits for no round.
+    awaits_policies: bool,
     /// `None` if the agent does not know patches.
     patcher: Option<Patcher>,
     /// These two are `None` for a node without a pod network.
@@ -101,6 +103,7 @@ impl Assigner {
             sent: SentObjects::default(),
             policies: replica.policies.clone(),
             sent_policies: SentPolicies::default(),
+            awaits_policies: false,
             patcher: offer.map(|_| Patcher::default()),
             reader: has_network.then(|| replica.feed.reader(offer)),
             rounds,
@@ -135,6 +138,7 @@ impl Assigner {
         tokio::select! {
             biased;
             () = self.others_changed.notified() => Trigger::OtherObjects,
+            Ok(()) = self.policies.changed(), if self.awaits_policies => Trigger::OtherObjects,
             () = self.pods_changed.notified() => Trigger::Pods,
             Some(trigger) = next_ingress_batch(&mut self.ingress_batches) => trigger,
             Some(()) = next_round(&mut self.rounds) => Trigger::Round,
@@ -306,6 +310,8 @@ impl Assigner {
         let desired = assignment::node_objects(snapshot, &self.node, &mut self.references);
         changes.extend(self.sent.diff(&desired, snapshot.revision()));
         self.subscribe_to(desired.referenced, snapshot);
+        self.awaits_policies = snapshot.count(NETWORK_POLICIES) > resolved.len()
+            && (self.awaits_policies || changes.iter().any(is_pod_update));
         changes
     }
 

@@ -353,6 +353,26 @@ async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
     assert!(!rounds[0].has_changed().unwrap(), "no round was needed");
 }
 
+#[tokio::test(start_paused = true)]
+async fn policy_that_was_created_just_before_a_pod_waits_for_no_round() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+    let mut rounds: Vec<_> = (0..2000)
+        .map(|_| dispatcher.replica.feed.rounds())
+        .collect();
+    let policy = json!({"spec": {"podSelector": {}}});
+    cluster.put(NETWORK_POLICIES, "default", "first", policy.clone());
+    rounds[0].changed().await.unwrap();
+
+    cluster.put(NETWORK_POLICIES, "default", "second", policy);
+    let pod = json!({"spec": {"nodeName": "n1", "containers": [{"name": "c"}]}});
+    cluster.put("pods", "default", "client", pod);
+    let expected = ["networkpolicies.networking.k8s.io/second", "pods/client"];
+    agent.expect(&expected).await;
+    assert!(!rounds[0].has_changed().unwrap());
+}
+
 #[tokio::test]
 async fn new_peer_of_a_policy_travels_as_a_patch() {
     let cluster = TestCluster::new();
