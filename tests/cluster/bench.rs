@@ -99,8 +99,10 @@ async fn cluster_benchmark_rolls_out_survives_a_kill_and_cleans_up() {
     let cluster = LocalCluster::up(3, 0);
     let report = run_bench(
         &cluster,
-        "cluster --nodes 6 --count 40 --deployments 4 --services 4 --policies 2 --informers 3 --rate 5 --duration 2",
+        "cluster --nodes 6 --count 40 --deployments 4 --services 4 --policies 2 --informers 3 --rate 5 --duration 2 --event-ttl 10m",
     );
+    let config = std::fs::read_to_string(cluster.layout.config("server-2")).unwrap();
+    assert!(config.contains("event-ttl = \"600s\""), "{config}");
     let endpoints = |key| figure(&report, "ready to endpoint on the last node", key);
     assert!(endpoints("count") > endpoints("missed"), "{report:#}");
     for (row, key) in [

@@ -4,6 +4,7 @@
 //! The pods are started before there are Services, under nodes that share connections and ask for no network. Only then do the
 //! nodes connect as real ones do, because otherwise each of them would receive every single start.
 
+mod event_ttl;
 mod memory;
 mod recovery;
 mod rollouts;
@@ -23,7 +24,7 @@ use crate::memory::settle;
 use crate::params::{Bench, BenchParams};
 use crate::progress::{Progress, drain, wait_for};
 use crate::replicas::Replicas;
-use crate::report::{Results, Row};
+use crate::report::{Results, Row, line};
 use crate::simulated::{Behaviour, Fleet, Link, wait_until_running};
 use crate::workloads::{PODS_PER_DEPLOYMENT, Workloads};
 use crate::{events, simulated};
@@ -43,9 +44,12 @@ const APPS_PER_NAMESPACE: usize = 100;
 const SAMPLES: u32 = 120;
 /// After the last rollout, what is still missing counts as lost once nothing has arrived for this long.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Time for the allocator to release memory. Nodes have no session for this long, so together with a heartbeat period it must
-/// stay well below their grace period of 40 s.
-const SETTLE_TIME: Duration = Duration::from_secs(12);
+/// Time for the allocator to release memory. Nodes have no session for this long, so together with a heartbeat period before it,
+/// and one in a replica's queue after it, it must stay well below their grace period of 40 s.
+const SETTLE_TIME: Duration = Duration::from_secs(8);
+/// How long replicas keep changes for watches: those of a kind with few objects, and of one with many.
+const MIN_HISTORY: Duration = Duration::from_secs(75);
+const MAX_HISTORY: Duration = Duration::from_secs(150);
 
 struct Cluster<'a> {
     load: &'a BenchParams,
@@ -120,13 +124,17 @@ impl<'a> Cluster<'a> {
 
     async fn run(&self, progress: &Progress<'_>) -> Result<Results> {
         let started = Instant::now();
+        if let Some(ttl) = self.load.event_ttl {
+            let restarting = self.set_event_ttl(ttl);
+            progress.phase("setting event-ttl", restarting).await?;
+        }
         let per_pod = self.start_pods(progress).await?;
-        progress.print(&format!("memory per bound pod: {per_pod:.0?}"));
+        progress.print(&line("memory per bound pod", &per_pod));
         let creating = self.create_network();
         let name = "creating Services and NetworkPolicies";
         progress.phase(name, creating).await?;
         let per_session = self.connect_nodes(progress).await?;
-        progress.print(&format!("memory per session: {per_session:.0?}"));
+        progress.print(&line("memory per session", &per_session));
         let servers = self.replicas.clients();
         let _informers = informer::start(&servers, self.n_informers, &self.informers);
         let n_synced = || async { Ok(read(&self.informers.n_synced)) };
@@ -138,17 +146,21 @@ impl<'a> Cluster<'a> {
         let rate = self.load.rate.unwrap_or(STARTS_PER_SECOND);
         let rollouts = Rollouts::new(self.load, &self.workloads, rate);
         let results = progress
-            .phase("rolling out", self.roll_out(progress, &rollouts))
+            .phase("rolling out", self.roll_out(&rollouts))
             .await?
             .with("size", self.size())
             .with("set-up", set_up)
             .with("memory per bound pod", per_pod)
             .with("memory per session", per_session);
-        // The figures so far are worth reporting even if the cluster does not recover.
-        Ok(match self.kill_leader(progress, &rollouts).await {
+        // The figures so far are worth having even if the cluster does not recover, or the clean-up is interrupted.
+        for text in results.lines() {
+            progress.print(&text);
+        }
+        let results = match self.kill_leader(progress, &rollouts).await {
             Ok(row) => results.with("killed leader", row),
             Err(error) => results.with_failure(Some(format!("{error:#}"))),
-        })
+        };
+        Ok(results.with_failure(rollouts.first_failure()))
     }
 
     fn size(&self) -> Row {
@@ -180,23 +192,32 @@ impl<'a> Cluster<'a> {
             .collect()
     }
 
-    /// Returns the memory per pod, with its share of Deployments, Events and history.
+    /// Returns the memory per pod, with its share of Deployments, and of Events unless they have expired.
     async fn start_pods(&self, progress: &Progress<'_>) -> Result<Row> {
         let (load, workloads) = (self.load, &self.workloads);
         self.fleet.set_behaviour(Behaviour::WithoutEvents);
         let attaching = self.fleet.attach(0..self.n_nodes, Link::Shared);
         progress.phase("registering nodes", attaching).await?;
+        // New nodes have a taint until a controller has seen that they are ready.
+        load.processes.wait_until_quiet().await;
         let before = self.memory();
         let starting = async {
             workloads.create_namespaces(load).await?;
             workloads
                 .create_deployments(load, 0..workloads.n_apps)
                 .await?;
-            wait_until_running(load, &self.fleet, workloads.n_pods).await?;
+            wait_until_running(load, &self.fleet, workloads.n_pods).await
+        };
+        progress.phase("starting pods", starting).await?;
+        // If Events and history expired later, the memory that they free would hide that of the sessions.
+        let expiring = async {
             load.processes.wait_until_quiet().await;
+            let expiry = load.event_ttl.unwrap_or_default() + MIN_HISTORY;
+            settle(expiry.max(MAX_HISTORY), workloads.n_pods).await;
             Ok(self.settled_memory().await)
         };
-        let after = progress.phase("starting pods", starting).await?;
+        let name = "waiting for the history of the starts to expire";
+        let after = progress.phase(name, expiring).await?;
         let mut growth = memory::growth(&before, &after);
         let leader = self.replicas.leader().await?.process_name();
         let on_leader = growth.remove(&leader).unwrap_or_default();
@@ -242,16 +263,16 @@ impl<'a> Cluster<'a> {
     }
 
     /// Runs the steady rollouts, and waits for their last effects.
-    async fn roll_out(&self, progress: &Progress<'_>, rollouts: &Rollouts<'_>) -> Result<Results> {
+    async fn roll_out(&self, rollouts: &Rollouts<'_>) -> Result<Results> {
         let _counting = events::count_new(&self.load.client, &self.n_stored_events).await?;
         let nodes = self.fleet.counters();
         let (n_started, n_lost) = (read(&nodes.n_started), read(&nodes.n_lost_sessions));
         let n_starts = || read(&nodes.n_started) - n_started;
-        let term = self.replicas.term().await?;
+        let (term, n_shed) = self.term_and_shed_events().await?;
         let meter = self.load.processes.meter();
         self.fleet.propagation().enable(self.n_nodes);
         let trend = tokio::select! {
-            Err(error) = rollouts.run() => return Err(error),
+            never = rollouts.run() => match never {},
             trend = self.sample(term) => trend,
         };
         let n_in_time = n_starts();
@@ -265,7 +286,6 @@ impl<'a> Cluster<'a> {
         let n_stored = || read(&self.n_stored_events);
         let n_dropped = drain(PATIENCE, || n_reported().saturating_sub(n_stored())).await;
         let endpoints = self.fleet.propagation().finish(PATIENCE).await;
-        let n_elections = self.replicas.term().await?.saturating_sub(term);
         let seconds = self.duration.as_secs_f64();
         let starts = vec![
             ("seconds", seconds),
@@ -273,23 +293,27 @@ impl<'a> Cluster<'a> {
             ("perSecond", n_in_time as f64 / seconds),
             ("unfinished", n_unfinished as f64),
         ];
-        let disruptions = vec![
+        let mut disruptions = vec![
             ("relists", read(&self.informers.n_relists) as f64),
             (
                 "lostSessions",
                 (read(&nodes.n_lost_sessions) - n_lost) as f64,
             ),
-            ("elections", n_elections as f64),
             ("droppedEvents", n_dropped as f64),
         ];
+        match self.term_and_shed_events().await {
+            Ok((last_term, n_shed_now)) => {
+                disruptions.push(("shedEvents", n_shed_now.saturating_sub(n_shed) as f64));
+                disruptions.push(("elections", last_term.saturating_sub(term) as f64));
+            }
+            Err(error) => results = results.with_failure(Some(format!("{error:#}"))),
+        }
         let traffic = vec![
             ("storedEvents", n_stored() as f64),
             ("informerEvents", read(&self.informers.n_events) as f64),
             ("tokens", read(&nodes.n_tokens) as f64),
         ];
-        progress.print(&format!("starts: {starts:.1?}; {disruptions:.0?}"));
         for (name, row) in trend.rows() {
-            progress.print(&format!("memory of {name}: {row:.0?}"));
             results = results.with(format!("memory of {name}"), row);
         }
         Ok(results
@@ -297,6 +321,12 @@ impl<'a> Cluster<'a> {
             .with("disruptions", disruptions)
             .with("traffic", traffic)
             .with("ready to endpoint on the last node", endpoints))
+    }
+
+    /// The replicas' own count of dropped Events includes those of controllers, which the benchmark cannot predict.
+    async fn term_and_shed_events(&self) -> Result<(u64, u64)> {
+        let term = self.replicas.term().await?;
+        Ok((term, self.replicas.sum("events_shed_total").await?))
     }
 
     /// Samples the replicas until the duration is over.

@@ -46,7 +46,7 @@ pub async fn run(load: &BenchParams, request: Arc<RequestFn>) -> Result<Results>
 pub async fn fill(load: &BenchParams, range: Range<usize>, request: Arc<RequestFn>) -> Result<()> {
     let next = AtomicUsize::new(range.start);
     let worker = |_| async {
-        let mut worker = Worker::open(load.client.clone()).await?;
+        let mut worker = Worker::new(load.client.clone());
         loop {
             let idx = next.fetch_add(1, Ordering::Relaxed);
             if idx >= range.end {

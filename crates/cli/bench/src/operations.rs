@@ -157,6 +157,14 @@ fn offset(idx: usize, rate: u32) -> Duration {
 }
 
 impl Worker {
+    /// Connects with its first request.
+    pub fn new(client: Client) -> Self {
+        Self {
+            client,
+            connection: None,
+        }
+    }
+
     pub async fn open(client: Client) -> Result<Self> {
         let connection = Some(client.connect().await?);
         Ok(Self { client, connection })

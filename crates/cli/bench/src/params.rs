@@ -1,5 +1,7 @@
 //! The definition of a benchmark, and the parameters of a run.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use futures::future::BoxFuture;
 use kontiki_client::https::Client;
@@ -147,6 +149,8 @@ pub struct BenchParams {
     /// Operations per second; `None` for as fast as possible.
     pub rate: Option<u32>,
     pub scale: Scale,
+    /// The `event-ttl` with which the cluster benchmark restarts the replicas.
+    pub event_ttl: Option<Duration>,
     pub namespace: String,
     /// Whether the clean-up is skipped.
     pub keeps_objects: bool,

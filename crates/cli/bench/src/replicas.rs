@@ -86,6 +86,15 @@ impl Replicas {
         bail!("no replica is the leader")
     }
 
+    /// The sum of a metric over all replicas.
+    pub async fn sum(&self, name: &str) -> Result<u64> {
+        let mut sum = 0;
+        for replica in &self.0 {
+            sum += replica.metric(name).await?;
+        }
+        Ok(sum)
+    }
+
     /// The highest Raft term among the replicas that respond. Each election raises it.
     pub async fn term(&self) -> Result<u64> {
         let mut highest = None;

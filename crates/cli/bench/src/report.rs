@@ -58,6 +58,12 @@ impl Results {
         self.with_failure(results.first_failure)
     }
 
+    /// One line for each row and each process, for progress messages.
+    pub(crate) fn lines(&self) -> Vec<String> {
+        let rows = self.rows.iter().chain(&self.processes);
+        rows.map(|(label, row)| line(label, row)).collect()
+    }
+
     /// Sums the value `key` over the processes whose name matches.
     pub fn sum(&self, key: &str, matches: impl Fn(&str) -> bool) -> f64 {
         self.processes
@@ -144,6 +150,14 @@ impl Report {
             println!("\nFirst failure: {failure}");
         }
     }
+}
+
+pub(crate) fn line(label: &str, row: &[(&str, f64)]) -> String {
+    let cells: Vec<String> = row
+        .iter()
+        .map(|(key, value)| format!("{key} {}", format_number(*value)))
+        .collect();
+    format!("{label}: {}", cells.join(", "))
 }
 
 /// Turns a key into a column header: `p50Ms` becomes `P50 MS`.

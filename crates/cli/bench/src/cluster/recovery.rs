@@ -11,7 +11,7 @@ use super::rollouts::Rollouts;
 use super::{Cluster, read};
 use crate::progress::{Progress, wait_for};
 use crate::replicas::Replica;
-use crate::report::Row;
+use crate::report::{Row, line};
 
 /// The rollouts run again for this long before the kill, but not longer than they did before.
 const WARM_UP: Duration = Duration::from_secs(5);
@@ -26,12 +26,15 @@ impl Cluster<'_> {
         let process = Process::new(self.layout, &leader.process_name());
         let recovering = async {
             tokio::select! {
-                Err(error) = rollouts.run() => Err(error),
+                never = rollouts.run() => match never {},
                 row = self.kill_and_recover(leader, &process) => row,
             }
         };
         let name = format!("killing {}", process.name);
         let row = progress.phase(&name, recovering).await;
+        if let Ok(row) = &row {
+            progress.print(&line("killed leader", row));
+        }
         let name = format!("restarting {}", process.name);
         let restart = progress.phase(&name, restart(leader, &process)).await;
         let mut row = row?;
@@ -64,7 +67,7 @@ impl Cluster<'_> {
 }
 
 /// Returns the time until the replica is ready again.
-async fn restart(replica: &Replica, process: &Process) -> Result<Duration> {
+pub(super) async fn restart(replica: &Replica, process: &Process) -> Result<Duration> {
     let started = Instant::now();
     process.ensure("server")?;
     let is_ready = || async {

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::Result;
+use parking_lot::Mutex;
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
@@ -22,6 +22,7 @@ pub struct Rollouts<'a> {
     starts_per_second: u32,
     n_rollouts: AtomicUsize,
     n_requested: AtomicUsize,
+    first_failure: Mutex<Option<String>>,
 }
 
 impl<'a> Rollouts<'a> {
@@ -32,6 +33,7 @@ impl<'a> Rollouts<'a> {
             starts_per_second,
             n_rollouts: AtomicUsize::new(0),
             n_requested: AtomicUsize::new(0),
+            first_failure: Mutex::default(),
         }
     }
 
@@ -40,11 +42,15 @@ impl<'a> Rollouts<'a> {
         self.n_requested.load(Ordering::Relaxed) as u64
     }
 
-    /// Runs until it is dropped. It keeps its pace even if the cluster falls behind.
-    pub async fn run(&self) -> Result<Infallible> {
+    pub fn first_failure(&self) -> Option<String> {
+        self.first_failure.lock().clone()
+    }
+
+    /// Runs until it is dropped. It keeps its pace even if the cluster falls behind, or a request fails.
+    pub async fn run(&self) -> Infallible {
         let n_apps = self.workloads.n_apps;
         let stride = STRIDES[usize::from(n_apps.is_multiple_of(STRIDES[0]))];
-        let mut worker = Worker::open(self.load.client.clone()).await?;
+        let mut worker = Worker::new(self.load.client.clone());
         let mut due = Instant::now();
         loop {
             sleep_until(due).await;
@@ -53,13 +59,16 @@ impl<'a> Rollouts<'a> {
             let patch =
                 json!({ "spec": { "template": { "metadata": { "annotations": annotations } } } });
             let path = self.workloads.deployment_path(app);
-            let response =
-                send_with_retries(&mut worker, "PATCH", &path, json_bytes(&patch)).await?;
+            let response = send_with_retries(&mut worker, "PATCH", &path, json_bytes(&patch)).await;
             // A conflict with the controller's own updates only skips this Deployment.
-            if response.code == 409 {
+            if matches!(&response, Ok(it) if it.code == 409) {
                 continue;
             }
-            response.check()?;
+            if let Err(error) = response.and_then(|it| it.check()) {
+                let failure = format!("failed to start a rollout: {error:#}");
+                eprintln!("{failure}");
+                self.first_failure.lock().get_or_insert(failure);
+            }
             let n_pods = self.workloads.replicas(app);
             self.n_requested.fetch_add(n_pods, Ordering::Relaxed);
             due += Duration::from_secs_f64(n_pods as f64 / f64::from(self.starts_per_second));

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::future::OptionFuture;
@@ -43,6 +44,9 @@ pub struct Args {
     /// Skip the clean-up: leave the namespaces and simulated nodes in the cluster
     #[arg(long, conflicts_with = "repeat")]
     keep: bool,
+    /// For cluster: first restart the replicas with this event-ttl, such as 2m. The set-up then waits until its Events have expired
+    #[arg(long, value_name = "DURATION", value_parser = kontiki_config::parse_duration)]
+    event_ttl: Option<Duration>,
     /// A directory on the servers' disk, whose sync rate is added to the report [default: --data-dir, if given]
     #[arg(long)]
     disk: Option<PathBuf>,
@@ -143,6 +147,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
         count: args.count.unwrap_or(bench.default_count).max(1),
         rate: args.rate,
         scale: args.scale.into(),
+        event_ttl: args.event_ttl,
         namespace: args.namespace,
         keeps_objects: args.keep,
         processes: Processes {
@@ -159,6 +164,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
         "count": load.count,
         "rate": load.rate,
         "nodes": load.scale.nodes,
+        "eventTtlSeconds": load.event_ttl.as_ref().map(Duration::as_secs),
     });
     let mut runs = Vec::new();
     for _ in 0..args.repeat {
