@@ -281,14 +281,19 @@ impl World {
         self.restart_crashed().await;
     }
 
-    /// Waits until all replicas follow one leader and have applied the same index.
+    /// Waits until all replicas follow one leader and have applied the same index, and until each could bring a follower up to
+    /// date: its snapshot must reach to the start of its log.
     pub(super) async fn await_agreement(&self) {
+        let status = |id| Some(self.running(id)?.consensus.status());
+        let has_no_gap = |id| status(id).is_some_and(|it| it.purged_index <= it.snapshot_index);
         let agreed = || {
             let applied = |id| self.running(id)?.applied_index();
             let applied: BTreeSet<_> = self.replicas().into_iter().map(applied).collect();
-            applied.len() == 1 && !applied.contains(&None) && self.leader().is_some()
+            applied.len() == 1
+                && !applied.contains(&None)
+                && self.leader().is_some()
+                && self.replicas().into_iter().all(has_no_gap)
         };
-        let status = |id| Some(self.running(id)?.consensus.status());
         let explain = || {
             let statuses = self.replicas().into_iter().map(status);
             format!("{:#?}", statuses.collect::<Vec<_>>())

@@ -311,6 +311,12 @@ impl Shared {
             old.retire();
         }
     }
+
+    /// The last entry that the current snapshot covers.
+    pub(crate) fn last_in_snapshot(&self) -> Option<kontiki_storage::LogId> {
+        self.current.lock().as_ref()?.manifest().applied
+    }
+
     /// Blocks until no snapshot is being built for Raft or for a key rotation.
     pub(crate) fn wait_for_builder(&self) {
         drop(self.building.lock());

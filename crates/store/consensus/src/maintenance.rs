@@ -81,6 +81,11 @@ pub(crate) async fn housekeeping(replica: Arc<Replica>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut flushed_bytes, mut snapshot_bytes) = (0, 0);
     let mut snapshots = VecDeque::new();
+    // A start after a crash may purge the log beyond the last snapshot. As a leader, this replica would send that snapshot to a
+    // follower again and again, and never the entries in between.
+    if replica.log.purged() > replica.machine.last_in_snapshot() {
+        let _ = replica.raft.trigger().snapshot().await;
+    }
     loop {
         ticks.tick().await;
         assert_log_positions(&replica);
