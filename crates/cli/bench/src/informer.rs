@@ -8,10 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::{Buf as _, Bytes, BytesMut};
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
-use hyper::header::ACCEPT;
+use bytes::{Buf as _, BytesMut};
 use kontiki_apimachinery::protobuf::MEDIA_TYPE;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::{Random as _, SystemRandom};
@@ -19,6 +16,7 @@ use kontiki_client::https::Client;
 use tokio::time::{sleep, timeout};
 
 use self::wire::WatchEvent;
+use crate::http1::Connection;
 use crate::task::Task;
 
 /// client-go's back-off between attempts.
@@ -30,6 +28,7 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3 * WATCH_TIMEOUT_S);
 const PAGE_SIZE: usize = 500;
 /// The metadata of a list is within so many bytes from its start.
 const LIST_HEAD_BYTES: usize = 4096;
+const OK: u16 = 200;
 const TOO_MANY_REQUESTS: u16 = 429;
 
 /// Totals over all informers.
@@ -63,13 +62,11 @@ pub fn start(servers: &[Client], count: usize, counters: &Arc<InformerCounters>)
     (0..count).map(start_one).collect()
 }
 
-/// Sends a GET that asks for protobuf, on a new connection.
-pub async fn get_protobuf(client: &Client, path: &str) -> Result<hyper::Response<Incoming>> {
-    let mut connection = client.connect().await?;
-    let headers = [(ACCEPT, MEDIA_TYPE)];
-    connection
-        .request("GET", path, &headers, Bytes::new())
-        .await
+/// Sends a GET that asks for protobuf, on a new connection. Returns the status code, and the connection to read the body from.
+async fn get_protobuf(client: &Client, path: &str) -> Result<(u16, Connection)> {
+    let mut connection = Connection::open(client).await?;
+    let code = connection.request("GET", path, MEDIA_TYPE, &[]).await?;
+    Ok((code, connection))
 }
 
 impl Informer {
@@ -106,12 +103,10 @@ impl Informer {
             format!("limit={PAGE_SIZE}&resourceVersion=0")
         };
         loop {
-            let response = get_protobuf(client, &format!("/api/v1/pods?{query}")).await?;
-            let status = response.status();
-            ensure!(status.is_success(), "the list failed with status {status}");
-            let (mut body, mut head) = (response.into_body(), Vec::new());
-            while let Some(frame) = body.frame().await {
-                let data = frame?.into_data().unwrap_or_default();
+            let (code, mut body) = get_protobuf(client, &format!("/api/v1/pods?{query}")).await?;
+            ensure!(code == OK, "the list failed with status {code}");
+            let mut head = Vec::new();
+            while let Some(data) = body.next_data().await? {
                 head.extend_from_slice(&data[..data.len().min(LIST_HEAD_BYTES - head.len())]);
             }
             let metadata = wire::list_meta(&head).context("the list is not in protobuf")?;
@@ -129,13 +124,13 @@ impl Informer {
             "/api/v1/pods?watch=true&allowWatchBookmarks=true&timeoutSeconds={timeout_s}&resourceVersion={}",
             self.revision
         );
-        let response = get_protobuf(client, &path).await?;
-        if !response.status().is_success() {
-            return Err(self.watch_failed(response.status().as_u16().into()));
+        let (code, mut body) = get_protobuf(client, &path).await?;
+        if code != OK {
+            return Err(self.watch_failed(code.into()));
         }
-        let (mut body, mut buffer) = (response.into_body(), BytesMut::new());
-        while let Some(frame) = body.frame().await {
-            buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        let mut buffer = BytesMut::new();
+        while let Some(data) = body.next_data().await? {
+            buffer.unsplit(data);
             while let Some(frame) = split_frame(&mut buffer) {
                 let revision = match wire::watch_event(&frame).context("malformed watch event")? {
                     WatchEvent::Change(revision) => {

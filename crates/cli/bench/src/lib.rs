@@ -18,6 +18,7 @@ mod failover;
 mod get;
 mod growth;
 mod heartbeat;
+mod http1;
 mod idle;
 mod informer;
 mod list;

@@ -4,13 +4,11 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use bytes::Bytes;
-use http_body_util::BodyExt as _;
-use hyper::header::ACCEPT;
 use kontiki_apimachinery::protobuf;
 use tokio::time::Instant;
 
 use super::create_pods::creates;
+use super::http1::Connection;
 use super::load;
 use super::params::{Bench, BenchParams};
 use super::report::{Results, latency_stats};
@@ -61,23 +59,16 @@ async fn lists(load: &BenchParams, media_type: &'static str) -> Result<Results> 
 
 /// Returns the time to the first byte, the time to the last, and the size in bytes.
 async fn list(load: &BenchParams, media_type: &'static str) -> Result<(Duration, Duration, usize)> {
-    let mut connection = load.client.connect().await?;
-    let (path, headers) = (load.path("pods"), [(ACCEPT, media_type)]);
+    let mut connection = Connection::open(&load.client).await?;
+    let path = load.path("pods");
     let started = Instant::now();
-    let response = connection
-        .request("GET", &path, &headers, Bytes::new())
-        .await?;
-    let status = response.status();
-    ensure!(
-        status.is_success(),
-        "GET {path} failed with status {status}"
-    );
-    let mut body = response.into_body();
-    let first = body.frame().await.context("the response is empty")??;
+    let code = connection.request("GET", &path, media_type, &[]).await?;
+    ensure!(code == 200, "GET {path} failed with status {code}");
+    let first = connection.next_data().await?;
+    let mut n_bytes = first.context("the response is empty")?.len();
     let first_byte = started.elapsed();
-    let mut n_bytes = first.data_ref().map_or(0, Bytes::len);
-    while let Some(frame) = body.frame().await {
-        n_bytes += frame?.data_ref().map_or(0, Bytes::len);
+    while let Some(data) = connection.next_data().await? {
+        n_bytes += data.len();
     }
     Ok((first_byte, started.elapsed(), n_bytes))
 }

@@ -24,8 +24,8 @@ const NAMESPACE_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Marks the namespaces and nodes that a benchmark created. No others are ever deleted.
 pub const OWNER_LABEL: &str = "kontiki.io/bench";
-/// Concurrent connections of `fill`.
-const FILL_CONNECTIONS: usize = 64;
+/// Concurrent connections of `fill`. More of them make for larger log entries, which cost less per object.
+const FILL_CONNECTIONS: usize = 256;
 /// Attempts of a request that is not measured, and the time limit of each.
 const ATTEMPTS: usize = 8;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(90);
@@ -156,5 +156,6 @@ pub async fn owns_namespace(load: &BenchParams, name: &str) -> Result<bool> {
 }
 
 pub fn json_bytes(value: &serde_json::Value) -> Bytes {
-    Bytes::from(value.to_string())
+    let json = serde_json::to_vec(value);
+    Bytes::from(json.expect("a JSON value can always be serialized"))
 }

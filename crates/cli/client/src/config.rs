@@ -74,7 +74,7 @@ impl ClientConfig {
     }
 
     /// The path of the server's URL, which precedes that of every request. It is usually empty.
-    pub(crate) fn base_path(&self) -> &str {
+    pub fn base_path(&self) -> &str {
         self.server.trim_start_matches("https://")[self.endpoint().len()..].trim_end_matches('/')
     }
 
@@ -108,7 +108,7 @@ impl ClientConfig {
     }
 
     /// The headers that say who makes a request, over REST and gRPC alike: the token and the impersonation.
-    pub(crate) fn auth_headers(&self) -> Result<HeaderMap> {
+    pub fn auth_headers(&self) -> Result<HeaderMap> {
         let mut headers = self.options.impersonation.clone();
         if let Some(token) = &self.token {
             let value = format!("Bearer {token}").parse();

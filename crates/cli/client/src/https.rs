@@ -24,6 +24,9 @@ use crate::{error, transport};
 /// Size limit of a buffered response, and of one line of a stream.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
+/// A connection whose TLS handshake is complete.
+pub type TlsConnection = TlsStream<BufReader<TcpStream>>;
+
 /// Connects to one API server.
 #[derive(Clone)]
 pub struct Client {
@@ -79,7 +82,7 @@ impl Client {
         B: Body<Data = Bytes> + Send + 'static,
         B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
     {
-        let stream = self.handshake(self.tls.clone()).await?;
+        let stream = TokioIo::new(self.connect_tls().await?);
         let (sender, connection) = http1::handshake(stream).await?;
         spawn(TaskKind::Command, async move {
             // The sender sees the error of a broken connection.
@@ -88,10 +91,12 @@ impl Client {
         Ok(sender)
     }
 
-    async fn handshake(
-        &self,
-        tls: Arc<rustls::ClientConfig>,
-    ) -> Result<TokioIo<TlsStream<BufReader<TcpStream>>>> {
+    /// Opens a connection on which the caller speaks HTTP/1.1 itself.
+    pub async fn connect_tls(&self) -> Result<TlsConnection> {
+        self.handshake(self.tls.clone()).await
+    }
+
+    async fn handshake(&self, tls: Arc<rustls::ClientConfig>) -> Result<TlsConnection> {
         let hint = || self.config.unreachable_hint();
         // A replica that is starting or paused accepts connections but does not respond.
         let connect = async {
@@ -99,14 +104,14 @@ impl Client {
             transport::connect_tls(&self.config, tls, tcp.with_context(hint)?).await
         };
         let connected = tokio::time::timeout(HANDSHAKE_TIMEOUT, connect).await;
-        Ok(TokioIo::new(connected.with_context(hint)??))
+        connected.with_context(hint)?
     }
 
     /// Opens an HTTP/2 connection.
     pub async fn connect_http2(&self) -> Result<Http2Connection> {
         let mut tls = (*self.tls).clone();
         tls.alpn_protocols = vec![b"h2".to_vec()];
-        let stream = self.handshake(Arc::new(tls)).await?;
+        let stream = TokioIo::new(self.handshake(Arc::new(tls)).await?);
         let (sender, connection) = http2::handshake(TokioExecutor::new(), stream).await?;
         spawn(TaskKind::Command, async move {
             // The streams see the error of a broken connection.
