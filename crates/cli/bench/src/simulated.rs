@@ -5,6 +5,7 @@ mod machine;
 mod pod;
 mod propagation;
 mod session;
+mod socket;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -23,6 +24,7 @@ use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tower::service_fn;
 
 pub use self::machine::name as node_name;
 use self::propagation::Propagation;
@@ -332,10 +334,16 @@ impl Shared {
             .connect_timeout(CONNECT_TIMEOUT)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .tcp_nodelay(true)
             .http2_keep_alive_interval(KEEPALIVE)
             .keep_alive_timeout(KEEPALIVE)
             .keep_alive_while_idle(true))
+    }
+
+    /// Opens a node's own connection.
+    async fn dial(&self, server: String) -> Result<Channel> {
+        let endpoint = self.endpoint(&server)?;
+        let connector = service_fn(socket::connect);
+        Ok(endpoint.connect_with_connector(connector).await?)
     }
 
     /// The replica at which a node begins. Nodes are spread evenly.
@@ -351,7 +359,8 @@ impl Shared {
         if let Some(channel) = channels.get(&key) {
             return Ok(channel.clone());
         }
-        let channel = self.endpoint(self.first_server(node))?.connect_lazy();
+        let endpoint = self.endpoint(self.first_server(node))?;
+        let channel = endpoint.connect_with_connector_lazy(service_fn(socket::connect));
         channels.insert(key, channel.clone());
         Ok(channel)
     }

@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use kontiki_proto::node::{PodStatusUpdate, RequestTokenRequest, StatusBatch};
+use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::{Value, json};
@@ -76,6 +78,13 @@ pub struct Reporter<'a> {
 }
 
 impl Pod<'_> {
+    /// Whether a pod's JSON is worth decoding. Most pods that a node receives are running already.
+    pub fn may_need_action(json: &[u8]) -> bool {
+        static FINDERS: LazyLock<[Finder<'static>; 2]> =
+            LazyLock::new(|| [r#""Pending""#, r#""deletionTimestamp""#].map(Finder::new));
+        FINDERS.iter().any(|finder| finder.find(json).is_some())
+    }
+
     pub fn action(&self) -> Option<Action> {
         if self.metadata.deletion_timestamp.is_some() {
             Some(Action::Stop)
@@ -196,29 +205,25 @@ impl Reporter<'_> {
     }
 
     fn event(&self, pod: &Pod<'_>, container: &str, reason: &str, message: &str) -> Bytes {
-        let Metadata {
-            namespace,
-            name,
-            uid,
-            ..
-        } = &pod.metadata;
-        json_bytes(&json!({
-            "apiVersion": "v1", "kind": "Event",
-            "metadata": { "namespace": namespace },
-            "involvedObject": {
-                "apiVersion": "v1", "kind": "Pod", "namespace": namespace, "name": name, "uid": uid,
-                "fieldPath": format!("spec.containers{{{container}}}"),
-            },
-            "type": "Normal",
-            "reason": reason,
-            "message": message,
-            "source": { "component": "kubelet", "host": self.node },
-            "reportingComponent": "kubelet",
-            "reportingInstance": self.node,
-            "firstTimestamp": self.now,
-            "lastTimestamp": self.now,
-            "count": 1,
-        }))
+        // Most of what a node sends are Events, and a tree for each would cost more than sending them.
+        Bytes::from(format!(
+            concat!(
+                r#"{{"apiVersion":"v1","count":1,"firstTimestamp":"{now}","involvedObject":"#,
+                r#"{{"apiVersion":"v1","fieldPath":"spec.containers{{{container}}}","kind":"Pod","#,
+                r#""name":"{name}","namespace":"{namespace}","uid":"{uid}"}},"kind":"Event","#,
+                r#""lastTimestamp":"{now}","message":{message},"metadata":{{"namespace":"{namespace}"}},"#,
+                r#""reason":"{reason}","reportingComponent":"kubelet","reportingInstance":"{node}","#,
+                r#""source":{{"component":"kubelet","host":"{node}"}},"type":"Normal"}}"#,
+            ),
+            now = self.now,
+            node = self.node,
+            namespace = pod.metadata.namespace,
+            name = pod.metadata.name,
+            uid = pod.metadata.uid,
+            container = container,
+            reason = reason,
+            message = Value::from(message),
+        ))
     }
 }
 
@@ -235,12 +240,37 @@ mod tests {
         });
         let action = |value: &Value| {
             let json = value.to_string();
-            serde_json::from_str::<Pod<'_>>(&json).unwrap().action()
+            let action = serde_json::from_str::<Pod<'_>>(&json).unwrap().action();
+            assert_eq!(Pod::may_need_action(json.as_bytes()), action.is_some());
+            action
         };
         assert_eq!(action(&value), Some(Action::Start));
         value["status"]["phase"] = "Running".into();
         assert_eq!(action(&value), None);
         value["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
         assert_eq!(action(&value), Some(Action::Stop));
+    }
+
+    #[test]
+    fn event_is_compact_json_with_an_escaped_message() {
+        let pod = r#"{
+            "metadata": { "namespace": "shop", "name": "web", "uid": "u" },
+            "spec": { "containers": [] }, "status": {}
+        }"#;
+        let reporter = Reporter {
+            node: "node",
+            address: Ipv4Addr::LOCALHOST,
+            now: "now",
+            with_events: true,
+        };
+        let pod: Pod<'_> = serde_json::from_str(pod).unwrap();
+        let json = reporter.event(&pod, "main", "Pulled", "\"a\"");
+        let event: Value = serde_json::from_slice(&json).unwrap();
+        assert_eq!(json, json_bytes(&event));
+        assert_eq!(event["message"], "\"a\"");
+        assert_eq!(
+            event["involvedObject"]["fieldPath"],
+            "spec.containers{main}"
+        );
     }
 }

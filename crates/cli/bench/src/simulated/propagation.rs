@@ -82,6 +82,9 @@ impl Propagation {
     /// Notes the sampled endpoints in an encoded `FeedUpdate` that a node has received.
     pub(super) fn observe(&self, node: usize, update: &[u8]) {
         static FINDER: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(&ENDPOINT_START));
+        if self.0.lock().pending.is_empty() {
+            return;
+        }
         for start in FINDER.find_iter(update) {
             if let Some((id, rest)) = update[start + ENDPOINT_START.len()..].split_first_chunk()
                 && rest.starts_with(&READY)

@@ -108,10 +108,7 @@ impl Node {
             let channel = shared.shared_channel(self.idx)?;
             return self.serve(shared.first_server(self.idx), channel).await;
         }
-        let dial = |server: String| {
-            let endpoint = shared.endpoint(&server);
-            async move { anyhow::Ok(endpoint?.connect().await?) }
-        };
+        let dial = |server: String| shared.dial(server);
         let mut connection = Box::pin(picker.connect(dial)).await?;
         let (server, channel) = (connection.endpoint.clone(), connection.channel.clone());
         let ended = tokio::select! {
@@ -250,7 +247,7 @@ impl Node {
         }
         let key = (change.namespace.clone(), change.name.clone());
         let before = session.answered.remove(&key);
-        if change.object_json.is_empty() {
+        if !Pod::may_need_action(&change.object_json) {
             return Ok(());
         }
         let pod: Pod<'_> = serde_json::from_slice(&change.object_json).context("malformed pod")?;
