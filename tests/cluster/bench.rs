@@ -115,8 +115,23 @@ async fn cluster_benchmark_rolls_out_survives_a_kill_and_cleans_up() {
     ] {
         assert!(figure(&report, row, key) > 0.0, "{key}: {report:#}");
     }
+    assert!(figure(&report, "memory per bound pod", "leaderBytes").is_finite());
+    assert!(figure(&report, "memory per session", "bytes").is_finite());
     assert_eq!(count_objects(&cluster, "nodes").await, 0);
     assert_eq!(count_objects(&cluster, "pods").await, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_benchmark_can_skip_the_memory_per_pod_and_session() {
+    let cluster = LocalCluster::up(3, 0);
+    let report = run_bench(
+        &cluster,
+        "cluster --nodes 3 --count 6 --services 1 --policies 0 --informers 1 --rate 5 --duration 1 --skip-memory --keep",
+    );
+    assert!(figure(&report, "traffic", "tokens") > 0.0, "{report:#}");
+    for row in ["memory per bound pod", "memory per session"] {
+        assert!(report["figures"][row].is_null(), "{report:#}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

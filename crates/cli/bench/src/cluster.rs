@@ -20,12 +20,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use self::memory::Trend;
 use self::rollouts::Rollouts;
 use crate::informer::{self, InformerCounters};
-use crate::memory::settle;
+use crate::memory::{MIN_HISTORY, SETTLE_TIME, history, settle};
 use crate::params::{Bench, BenchParams};
 use crate::progress::{Progress, drain, wait_for};
 use crate::replicas::Replicas;
 use crate::report::{Results, Row, line};
 use crate::simulated::{Behaviour, Fleet, Link, wait_until_running};
+use crate::usage::CpuGauge;
 use crate::workloads::{PODS_PER_DEPLOYMENT, Workloads};
 use crate::{events, simulated};
 
@@ -44,12 +45,6 @@ const APPS_PER_NAMESPACE: usize = 100;
 const SAMPLES: u32 = 120;
 /// After the last rollout, what is still missing counts as lost once nothing has arrived for this long.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Time for the allocator to release memory. Nodes have no session for this long, so together with a heartbeat period before it,
-/// and one in a replica's queue after it, it must stay well below their grace period of 40 s.
-const SETTLE_TIME: Duration = Duration::from_secs(8);
-/// How long replicas keep changes for watches: those of a kind with few objects, and of one with many.
-const MIN_HISTORY: Duration = Duration::from_secs(75);
-const MAX_HISTORY: Duration = Duration::from_secs(150);
 
 struct Cluster<'a> {
     load: &'a BenchParams,
@@ -64,6 +59,7 @@ struct Cluster<'a> {
     n_elections: AtomicU64,
     /// Events of starts and stops that have been stored since the rollouts began.
     n_stored_events: Arc<AtomicU64>,
+    cpu: CpuGauge<'a>,
 }
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
@@ -107,18 +103,20 @@ impl<'a> Cluster<'a> {
             informers: Arc::default(),
             n_elections: AtomicU64::default(),
             n_stored_events: Arc::default(),
+            cpu: load.processes.cpu_gauge(),
         })
     }
 
     fn figures(&self) -> String {
         format!(
-            "{}; {} informers, {} relists; {} elections; {} Events stored; {}",
+            "{}; {} informers, {} relists; {} elections; {} Events stored; {}; {}",
             self.fleet.figures(),
             read(&self.informers.n_synced),
             read(&self.informers.n_relists),
             read(&self.n_elections),
             read(&self.n_stored_events),
             self.load.processes.describe_memory(),
+            self.cpu.describe(),
         )
     }
 
@@ -128,30 +126,42 @@ impl<'a> Cluster<'a> {
             let restarting = self.set_event_ttl(ttl);
             progress.phase("setting event-ttl", restarting).await?;
         }
-        let per_pod = self.start_pods(progress).await?;
-        progress.print(&line("memory per bound pod", &per_pod));
+        let mut set_up = Vec::new();
+        let mut record = |label: &'static str, row: Row| {
+            progress.print(&line(label, &row));
+            set_up.push((label, row));
+        };
+        let without_pods = self.start_pods(progress).await?;
+        if !self.load.skips_memory {
+            let per_pod = self.memory_per_pod(progress, &without_pods).await?;
+            record("memory per bound pod", per_pod);
+        }
         let creating = self.create_network();
         let name = "creating Services and NetworkPolicies";
         progress.phase(name, creating).await?;
-        let per_session = self.connect_nodes(progress).await?;
-        progress.print(&line("memory per session", &per_session));
+        if self.load.skips_memory {
+            self.connect_nodes(progress).await?;
+        } else {
+            let per_session = self.connect_and_measure_sessions(progress).await?;
+            record("memory per session", per_session);
+        }
         let servers = self.replicas.clients();
         let _informers = informer::start(&servers, self.n_informers, &self.informers);
         let n_synced = || async { Ok(read(&self.informers.n_synced)) };
         let syncing = wait_for("synced informers", self.n_informers as u64, n_synced);
         progress.phase("starting informers", syncing).await?;
-        let set_up = vec![("seconds", started.elapsed().as_secs_f64())];
+        record("set-up", vec![("seconds", started.elapsed().as_secs_f64())]);
 
         self.fleet.set_behaviour(Behaviour::Complete);
         let rate = self.load.rate.unwrap_or(STARTS_PER_SECOND);
         let rollouts = Rollouts::new(self.load, &self.workloads, rate);
-        let results = progress
+        let mut results = progress
             .phase("rolling out", self.roll_out(&rollouts))
             .await?
-            .with("size", self.size())
-            .with("set-up", set_up)
-            .with("memory per bound pod", per_pod)
-            .with("memory per session", per_session);
+            .with("size", self.size());
+        for (label, row) in set_up {
+            results = results.with(label, row);
+        }
         // The figures so far are worth having even if the cluster does not recover, or the clean-up is interrupted.
         for text in results.lines() {
             progress.print(&text);
@@ -192,8 +202,8 @@ impl<'a> Cluster<'a> {
             .collect()
     }
 
-    /// Returns the memory per pod, with its share of Deployments, and of Events unless they have expired.
-    async fn start_pods(&self, progress: &Progress<'_>) -> Result<Row> {
+    /// Returns the replicas' memory before the first pod.
+    async fn start_pods(&self, progress: &Progress<'_>) -> Result<memory::Sample> {
         let (load, workloads) = (self.load, &self.workloads);
         self.fleet.set_behaviour(Behaviour::WithoutEvents);
         let attaching = self.fleet.attach(0..self.n_nodes, Link::Shared);
@@ -209,16 +219,26 @@ impl<'a> Cluster<'a> {
             wait_until_running(load, &self.fleet, workloads.n_pods).await
         };
         progress.phase("starting pods", starting).await?;
+        Ok(before)
+    }
+
+    /// Includes each pod's share of Deployments, and of Events unless they have expired.
+    async fn memory_per_pod(
+        &self,
+        progress: &Progress<'_>,
+        before: &memory::Sample,
+    ) -> Result<Row> {
+        let (load, workloads) = (self.load, &self.workloads);
         // If Events and history expired later, the memory that they free would hide that of the sessions.
         let expiring = async {
             load.processes.wait_until_quiet().await;
             let expiry = load.event_ttl.unwrap_or_default() + MIN_HISTORY;
-            settle(expiry.max(MAX_HISTORY), workloads.n_pods).await;
+            settle(expiry.max(history(workloads.n_pods)), workloads.n_pods).await;
             Ok(self.settled_memory().await)
         };
         let name = "waiting for the history of the starts to expire";
         let after = progress.phase(name, expiring).await?;
-        let mut growth = memory::growth(&before, &after);
+        let mut growth = memory::growth(before, &after);
         let leader = self.replicas.leader().await?.process_name();
         let on_leader = growth.remove(&leader).unwrap_or_default();
         let on_follower = growth.values().sum::<f64>() / growth.len().max(1) as f64;
@@ -241,9 +261,17 @@ impl<'a> Cluster<'a> {
         Ok(())
     }
 
-    /// Gives each node its own connection. Returns the memory per session, compared with having no sessions at all.
-    async fn connect_nodes(&self, progress: &Progress<'_>) -> Result<Row> {
+    /// Gives each node its own connection.
+    async fn connect_nodes(&self, progress: &Progress<'_>) -> Result<()> {
+        let connecting = self.fleet.attach(0..self.n_nodes, Link::Real);
+        progress.phase("connecting nodes", connecting).await
+    }
+
+    /// Returns the memory per session, compared with having no sessions at all.
+    async fn connect_and_measure_sessions(&self, progress: &Progress<'_>) -> Result<Row> {
         let detaching = async {
+            // This pause, a heartbeat period before it and one in a replica's queue after it must stay well below the nodes'
+            // grace period of 40 s.
             self.fleet.detach().await;
             let before = self.settled_memory().await;
             // Real sessions may take longer to open than the nodes' grace period, so cheap ones bridge the time.
@@ -253,11 +281,8 @@ impl<'a> Cluster<'a> {
         let before = progress
             .phase("measuring without sessions", detaching)
             .await?;
-        let connecting = async {
-            self.fleet.attach(0..self.n_nodes, Link::Real).await?;
-            Ok(self.settled_memory().await)
-        };
-        let after = progress.phase("connecting nodes", connecting).await?;
+        self.connect_nodes(progress).await?;
+        let after = self.settled_memory().await;
         let growth: f64 = memory::growth(&before, &after).values().sum();
         Ok(vec![("bytes", growth / self.n_nodes as f64)])
     }

@@ -2,6 +2,7 @@
 //! pod. `failover` measures the election that the loss of a leader adds to this.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
@@ -49,12 +50,16 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let namespaces: Vec<String> = (0..load.count.div_ceil(PODS_PER_NAMESPACE))
         .map(|idx| format!("{}-{idx}", load.namespace))
         .collect();
-    let memory = || load.processes.describe_memory();
-    let progress = Progress::new(|| format!("{}; {}", fleet.figures(), memory()));
+    let n_sent = Arc::new(AtomicUsize::new(0));
+    let progress = Progress::new(|| {
+        let n_sent = n_sent.load(Ordering::Relaxed);
+        let memory = load.processes.describe_memory();
+        format!("{n_sent} pods sent; {}; {memory}", fleet.figures())
+    });
     let results = async {
         let attaching = fleet.attach(0..n_nodes, Link::Shared);
         progress.phase("registering nodes", attaching).await?;
-        let creating = create_pods(load, &namespaces, pods_per_node);
+        let creating = create_pods(load, &namespaces, pods_per_node, Arc::clone(&n_sent));
         progress.phase("creating pods", creating).await?;
         let size = vec![("nodes", n_nodes as f64), ("pods", load.count as f64)];
         let results = measure(load, &progress, &replicas, &namespaces[0]).await?;
@@ -69,12 +74,14 @@ async fn create_pods(
     load: &BenchParams,
     namespaces: &[String],
     pods_per_node: usize,
+    n_sent: Arc<AtomicUsize>,
 ) -> Result<()> {
     for namespace in namespaces {
         load::create_namespace(load, namespace).await?;
     }
     let (owner, namespaces) = (load.namespace.clone(), namespaces.to_vec());
     let request = move |idx: usize| {
+        n_sent.fetch_add(1, Ordering::Relaxed);
         let namespace = idx / PODS_PER_NAMESPACE;
         let n_apps = PODS_PER_NAMESPACE / PODS_PER_APP;
         let mut pod = pod(&format!("bench-{idx}"), namespace * n_apps + idx % n_apps);

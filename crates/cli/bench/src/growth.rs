@@ -1,8 +1,9 @@
 //! Finds work that grows with the cluster: the cost of single operations at a tenth of a size and at that size, and the ratio.
 //!
 //! All objects are in one namespace, which is the worst case. The CPU time is that of all servers, includes what an operation
-//! causes in the background, and excludes what they use when idle. The nodes ask for no network. The objects that the
-//! operations add stay, and are not included in the reported sizes.
+//! causes in the background, and excludes what they use when idle. That is measured before and after each kind of operation,
+//! because the set-up leaves work behind, such as compactions. The nodes ask for no network. The objects that the operations
+//! add stay, and are not included in the reported sizes.
 
 use std::time::Duration;
 
@@ -67,6 +68,8 @@ struct Size {
 #[derive(Debug)]
 struct Cost {
     cpu_ms: f64,
+    /// The servers' idle CPU time in the time of one operation, which is not part of `cpu_ms`.
+    idle_ms: f64,
     p50_ms: f64,
 }
 
@@ -149,6 +152,7 @@ impl Growth<'_> {
                 ("smallP50Ms", small.p50_ms),
                 ("largeP50Ms", large.p50_ms),
                 ("p50Ratio", large.p50_ms / small.p50_ms),
+                ("largeIdleMs", large.idle_ms),
             ];
             results = results.with(*label, row);
         }
@@ -192,14 +196,10 @@ impl Growth<'_> {
 
     /// Measures each operation, with indexes from `first`.
     async fn measure_all(&self, progress: &Progress<'_>, first: usize) -> Result<Vec<Cost>> {
-        let processes = &self.load.processes;
-        let (started, before) = (Instant::now(), processes.server_cpu());
-        sleep(PAUSE * self.n_samples as u32).await;
-        let idle = processes.server_cpu().saturating_sub(before);
-        let idle_share = idle.div_duration_f64(started.elapsed());
+        let mut idle_share = self.idle_share().await;
         let mut costs = Vec::new();
         for (label, operation) in OPERATIONS {
-            let measuring = self.measure(operation, first, idle_share);
+            let measuring = self.measure(operation, first, &mut idle_share);
             let cost = progress
                 .phase(&format!("measuring: {label}"), measuring)
                 .await?;
@@ -212,7 +212,22 @@ impl Growth<'_> {
         Ok(costs)
     }
 
-    async fn measure(&self, operation: Operation, first: usize, idle_share: f64) -> Result<Cost> {
+    /// The share of a core that the servers use while nothing happens.
+    async fn idle_share(&self) -> f64 {
+        let processes = &self.load.processes;
+        let (started, before) = (Instant::now(), processes.server_cpu());
+        sleep(PAUSE * self.n_samples as u32 / 2).await;
+        let used = processes.server_cpu().saturating_sub(before);
+        used.div_duration_f64(started.elapsed())
+    }
+
+    /// Replaces `idle_share`, which was measured before the operations, with the one after them.
+    async fn measure(
+        &self,
+        operation: Operation,
+        first: usize,
+        idle_share: &mut f64,
+    ) -> Result<Cost> {
         let processes = &self.load.processes;
         let mut worker = Worker::open(self.load.client.clone()).await?;
         let (started, before) = (Instant::now(), processes.server_cpu());
@@ -225,10 +240,14 @@ impl Growth<'_> {
         }
         processes.wait_until_quiet().await;
         let used = processes.server_cpu().saturating_sub(before);
-        let cpu = used.saturating_sub(started.elapsed().mul_f64(idle_share));
+        let elapsed = started.elapsed();
+        let earlier_share = std::mem::replace(idle_share, self.idle_share().await);
+        let idle = elapsed.mul_f64(earlier_share.midpoint(*idle_share));
+        let ms_each = |time: Duration| time.as_secs_f64() * 1e3 / self.n_samples as f64;
         latencies.sort_unstable();
         Ok(Cost {
-            cpu_ms: cpu.as_secs_f64() * 1e3 / self.n_samples as f64,
+            cpu_ms: ms_each(used.saturating_sub(idle)),
+            idle_ms: ms_each(idle),
             p50_ms: percentile(&latencies, 50).unwrap_or_default().as_secs_f64() * 1e3,
         })
     }

@@ -7,6 +7,7 @@ extern crate kontiki_io;
 pub use disk::syncs_per_s;
 pub use params::{Bench, BenchParams, InProcess, Scale};
 pub use report::{Report, Results};
+pub use runtime::runtime;
 pub use usage::{Processes, named_process};
 
 mod cluster;
@@ -35,6 +36,7 @@ mod replicas;
 mod report;
 mod rollout;
 mod running;
+mod runtime;
 mod schedule;
 mod services;
 mod simulated;

@@ -21,8 +21,11 @@ pub const BENCH: Bench = Bench::new("memory", 100_000, |load| Box::pin(run_bench
 
 /// The target size of a pod in the server's response.
 const POD_BYTES: usize = 2500;
-/// Time for the allocator to release the memory that the writes used temporarily.
-const SETTLE_TIME: Duration = Duration::from_secs(15);
+/// Time for the allocator to release memory.
+pub const SETTLE_TIME: Duration = Duration::from_secs(8);
+/// How long replicas keep changes for watches. They add time for each object of the kind, up to as much again.
+pub const MIN_HISTORY: Duration = Duration::from_secs(75);
+const HISTORY_PER_OBJECT: Duration = Duration::from_micros(500);
 
 async fn run_bench(load: &BenchParams) -> Result<Results> {
     load.processes.check()?;
@@ -41,10 +44,10 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let half = load.count / 2;
     ensure!(half > 0, "--count must be at least 2");
     load::fill(load, 0..half, request.clone()).await?;
-    settle(SETTLE_TIME, load.count).await;
+    wait_for_history(load, half).await;
     let meter = load.processes.meter();
     load::fill(load, half..load.count, request).await?;
-    settle(SETTLE_TIME, load.count).await;
+    wait_for_history(load, load.count).await;
     let n_pods = load.count - half;
     let results = meter.finish(n_pods);
     let stored = load.client.get(&format!("{path}/bench-0")).await?;
@@ -58,6 +61,18 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
     let leader = replicas.leader().await?.process_name();
     let bytes = results.sum("bytesPerOperation", |name| name == leader);
     Ok(results.with("leader", vec![("bytesPerBoundPod", bytes)]))
+}
+
+/// Waits until the servers have dropped the changes that they keep for watches, which include the pods' earlier versions.
+async fn wait_for_history(load: &BenchParams, n_pods: usize) {
+    load.processes.wait_until_quiet().await;
+    settle(history(n_pods) + SETTLE_TIME, n_pods).await;
+}
+
+/// How long replicas keep the changes of a kind with so many objects.
+pub fn history(n_objects: usize) -> Duration {
+    let n_objects = u32::try_from(n_objects).unwrap_or(u32::MAX);
+    MIN_HISTORY + MIN_HISTORY.min(HISTORY_PER_OBJECT * n_objects)
 }
 
 /// Gives the servers time to release memory. A few pods leave little to release, and are not waited for as long.

@@ -104,6 +104,8 @@ impl Bench {
         let results = async {
             let attaching = fleet.attach(0..n_nodes, Link::Shared);
             progress.phase("registering nodes", attaching).await?;
+            // The controllers' work for the new nodes, such as removing their taints, is no part of the measurement.
+            load.processes.wait_until_quiet().await;
             progress.phase("measuring", (self.measure)(load)).await
         };
         let results = results.await;
@@ -151,6 +153,8 @@ pub struct BenchParams {
     pub scale: Scale,
     /// The `event-ttl` with which the cluster benchmark restarts the replicas.
     pub event_ttl: Option<Duration>,
+    /// Whether the cluster benchmark leaves out the memory per pod and per session, for which it has to wait.
+    pub skips_memory: bool,
     pub namespace: String,
     /// Whether the clean-up is skipped.
     pub keeps_objects: bool,

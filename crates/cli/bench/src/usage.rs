@@ -7,6 +7,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use kontiki_local::layout::Layout;
 use kontiki_local::process::Process;
+use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::report::{Results, Row};
@@ -37,6 +38,13 @@ pub struct Meter<'a> {
     /// By process id.
     before: BTreeMap<i32, Usage>,
     started: Instant,
+}
+
+/// Tells how busy each process has been since it was last asked.
+pub(crate) struct CpuGauge<'a> {
+    processes: &'a Processes,
+    /// When it was last asked, and the CPU time until then by process id.
+    last: Mutex<(Instant, BTreeMap<i32, Duration>)>,
 }
 
 /// Cumulative CPU time and current memory of a process.
@@ -115,6 +123,15 @@ impl Processes {
         eprintln!("the servers are still busy after {QUIET_TIMEOUT:?}; continuing anyway");
     }
 
+    pub(crate) fn cpu_gauge(&self) -> CpuGauge<'_> {
+        let sample = |(_, id): (String, i32)| Some((id, Usage::read(id)?.cpu));
+        let used = self.all().into_iter().filter_map(sample).collect();
+        CpuGauge {
+            processes: self,
+            last: Mutex::new((Instant::now(), used)),
+        }
+    }
+
     pub fn meter(&self) -> Meter<'_> {
         let sample = |(_, id): (String, i32)| {
             // Writing 5 resets the peak resident size (proc(5)). Without permission, only growth beyond the old peak shows.
@@ -126,6 +143,24 @@ impl Processes {
             before: self.all().into_iter().filter_map(sample).collect(),
             started: Instant::now(),
         }
+    }
+}
+
+impl CpuGauge<'_> {
+    /// The share of a core of each process, for a progress message.
+    pub(crate) fn describe(&self) -> String {
+        let (time, used) = &mut *self.last.lock();
+        let elapsed = std::mem::replace(time, Instant::now()).elapsed().max(TICK);
+        let share = |(name, id): (String, i32)| {
+            let now = Usage::read(id)?.cpu;
+            let cpu = now.saturating_sub(used.insert(id, now).unwrap_or_default());
+            Some(format!(
+                "{name} {:.0}%",
+                100.0 * cpu.div_duration_f64(elapsed)
+            ))
+        };
+        let shares: Vec<_> = self.processes.all().into_iter().filter_map(share).collect();
+        format!("CPU: {}", shares.join(", "))
     }
 }
 
@@ -230,6 +265,8 @@ mod tests {
         processes.check().unwrap();
         let results = processes.meter().finish(1);
         assert!(results.sum("residentBytes", |name| name == "etcd") > 0.0);
+        let shares = processes.cpu_gauge().describe();
+        assert!(shares.starts_with("CPU: client ") && shares.contains("%, etcd "));
         for wrong in ["7", "etcd=x", "etcd=-1"] {
             assert!(named_process(wrong).is_err(), "{wrong}");
         }

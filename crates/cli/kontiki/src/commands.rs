@@ -163,7 +163,7 @@ impl Cli {
             Command::Image(args) => block_on(image::run(args)),
             Command::Certificates(args) => block_on(certificates::run(args)),
             Command::Debug(args) => block_on(debug::run(args)),
-            Command::Bench(args) => block_on(bench::run(args)),
+            Command::Bench(args) => bench::run(args),
             Command::Completion(args) => completion::run(&args),
             Command::Version(args) => block_on(version::run(args)),
         }

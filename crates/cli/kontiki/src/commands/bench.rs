@@ -47,6 +47,9 @@ pub struct Args {
     /// For cluster: first restart the replicas with this event-ttl, such as 2m. The set-up then waits until its Events have expired
     #[arg(long, value_name = "DURATION", value_parser = kontiki_config::parse_duration)]
     event_ttl: Option<Duration>,
+    /// For cluster: leave out the memory per pod and per session, which shortens the set-up by several minutes
+    #[arg(long)]
+    skip_memory: bool,
     /// A directory on the servers' disk, whose sync rate is added to the report [default: --data-dir, if given]
     #[arg(long)]
     disk: Option<PathBuf>,
@@ -109,7 +112,12 @@ fn names() -> impl Iterator<Item = &'static str> {
     BENCHES.iter().map(|bench| bench.name).chain(in_process)
 }
 
-pub async fn run(args: Args) -> Result<()> {
+pub fn run(args: Args) -> Result<()> {
+    let runtime = kontiki_bench::runtime(&args.name)?;
+    runtime.block_on(measure_and_print(args))
+}
+
+async fn measure_and_print(args: Args) -> Result<()> {
     let format = args.format;
     let report = match IN_PROCESS.iter().find(|bench| bench.name == args.name) {
         Some(bench) => in_process(bench, &args)?,
@@ -148,6 +156,7 @@ async fn against_cluster(args: Args) -> Result<Report> {
         rate: args.rate,
         scale: args.scale.into(),
         event_ttl: args.event_ttl,
+        skips_memory: args.skip_memory,
         namespace: args.namespace,
         keeps_objects: args.keep,
         processes: Processes {
