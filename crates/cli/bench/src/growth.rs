@@ -32,6 +32,9 @@ const SAMPLES: usize = 200;
 const PAUSE: Duration = Duration::from_millis(60);
 /// The pod whose changes are measured.
 const PROBE: &str = "probe";
+/// As small as the first application, whose pods the other operations change. If the new Services selected that one, each such
+/// change would reach one Service at the smaller size, and hundreds at the larger.
+const APP_OF_NEW_SERVICES: usize = 10;
 
 #[derive(Clone, Copy)]
 enum Operation {
@@ -263,9 +266,10 @@ impl Growth<'_> {
             }
             Operation::CreateEvent => ("POST", workloads.path(0, "events"), self.event(idx)),
             Operation::CreateService => {
-                // A multiple of the number of applications selects the first one, which exists at both sizes.
+                // The index modulo the number of applications is the selected one, which has to exist at both sizes.
+                let app = APP_OF_NEW_SERVICES.min(self.size(FACTOR).n_apps - 1);
                 let (path, service) =
-                    workloads.service((workloads.n_services + idx) * workloads.n_apps);
+                    workloads.service((workloads.n_services + idx) * workloads.n_apps + app);
                 ("POST", path, service)
             }
             Operation::RegisterNode => {
