@@ -3,6 +3,7 @@
 //!
 //! Not here: I/O, and the sender's side, which is in `kontiki-dispatcher`.
 
+mod compression;
 mod mirror;
 mod offer;
 pub mod patch;
@@ -10,6 +11,7 @@ mod tracker;
 
 use std::net::IpAddr;
 
+pub use compression::compress;
 pub use kontiki_proto::node::FeedPosition;
 pub use mirror::Mirror;
 pub use offer::{Offer, offer};
@@ -17,6 +19,8 @@ pub use tracker::Tracker;
 
 /// The resource of an `AssignmentChange` that carries a `FeedUpdate`.
 pub const UPDATE_RESOURCE: &str = "feed";
+/// The resource of an `AssignmentChange` that carries a compressed `FeedUpdate`.
+pub const COMPRESSED_RESOURCE: &str = "lz4.feed";
 /// The resource of an `AssignmentChange` that carries a `FeedPatch` for the NetworkPolicy that it names.
 pub const PATCH_RESOURCE: &str = "patches.feed";
 /// The label that links an EndpointSlice to its Service.
@@ -27,6 +31,8 @@ pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 pub enum Error {
     #[error("failed to decode a message of the feed: {0}")]
     Malformed(#[from] prost::DecodeError),
+    #[error("failed to decompress a message of the feed")]
+    Corrupt,
     #[error("a change of {namespace}/{name} does not fit what was received before")]
     Mismatch { namespace: String, name: String },
 }

@@ -12,6 +12,7 @@ use kontiki_proto::node::{
 use prost::Message as _;
 use serde_json::{Value, json};
 
+use crate::compression::update_in;
 use crate::{Error, PATCH_RESOURCE, SERVICE_NAME_LABEL, UPDATE_RESOURCE, address, patch};
 
 /// Namespace and name.
@@ -84,8 +85,8 @@ impl Mirror {
         }
         let (mut expanded, mut is_consistent) = (Vec::new(), false);
         for mut change in changes {
-            if change.resource == UPDATE_RESOURCE {
-                let update = FeedUpdate::decode(change.object_json)?;
+            if let Some(update) = update_in(&change)? {
+                let update = FeedUpdate::decode(update)?;
                 is_consistent = update.position.is_some();
                 self.shared.apply(update)?;
                 continue;

@@ -6,6 +6,8 @@ use serde_json::Value;
 const ANNOTATION: &str = "kontiki.io/feed";
 /// Must change with what the feed contains of an object, or an agent would resume with objects of two forms.
 const VERSION: &str = "1";
+/// Ends the offer of an agent that reads compressed updates. Older replicas ignore it.
+const COMPRESSION: &str = ":lz4";
 
 /// Makes a Hello ask for the compact feed: from `position` on, or all of it. A Hello without a valid Node stays as it is.
 pub fn offer(hello: &mut Hello, position: Option<FeedPosition>) {
@@ -17,8 +19,10 @@ pub fn offer(hello: &mut Hello, position: Option<FeedPosition>) {
         return;
     }
     let text = match position {
-        Some(FeedPosition { epoch, revision }) => format!("{VERSION}:{epoch}:{revision}"),
-        None => VERSION.to_owned(),
+        Some(FeedPosition { epoch, revision }) => {
+            format!("{VERSION}:{epoch}:{revision}{COMPRESSION}")
+        }
+        None => format!("{VERSION}{COMPRESSION}"),
     };
     node["metadata"]["annotations"][ANNOTATION] = text.into();
     hello.node_json = node.to_string().into();
@@ -29,6 +33,8 @@ pub fn offer(hello: &mut Hello, position: Option<FeedPosition>) {
 pub struct Offer {
     /// The agent has everything up to this position.
     pub position: Option<FeedPosition>,
+    /// The agent reads compressed updates.
+    pub accepts_compression: bool,
 }
 
 impl Offer {
@@ -44,6 +50,7 @@ impl Offer {
         let position = number().zip(number());
         Some(Self {
             position: position.map(|(epoch, revision)| FeedPosition { epoch, revision }),
+            accepts_compression: text.ends_with(COMPRESSION),
         })
     }
 }
@@ -69,8 +76,18 @@ mod tests {
             let mut hello = hello("{}");
             assert_eq!(Offer::of(&hello), None);
             offer(&mut hello, position);
-            assert_eq!(Offer::of(&hello), Some(Offer { position }));
+            let offer = Offer::of(&hello).unwrap();
+            assert_eq!(offer.position, position);
+            assert!(offer.accepts_compression);
         }
+    }
+
+    #[test]
+    fn older_agent_resumes_without_compression() {
+        let older = r#"{"metadata": {"annotations": {"kontiki.io/feed": "1:2:3"}}}"#;
+        let offer = Offer::of(&hello(older)).unwrap();
+        assert_eq!(offer.position.map(|it| it.revision), Some(3));
+        assert!(!offer.accepts_compression);
     }
 
     #[test]

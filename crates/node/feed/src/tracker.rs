@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kontiki_proto::node::{Assignment, FeedPosition};
 use prost::Message;
 
+use crate::compression::update_in;
 use crate::{Error, UPDATE_RESOURCE, address};
 
 /// The progress of one node. Keep it from one session to the next.
@@ -48,8 +49,10 @@ struct EndpointReadiness {
 impl Tracker {
     /// Notes the progress in a message. Call it for each one, including the parts of a complete assignment.
     pub fn observe(&mut self, assignment: &Assignment) -> Result<(), Error> {
-        for update in updates(assignment) {
-            let progress = Progress::decode(update)?;
+        // A compressed update has no progress.
+        let changes = assignment.changes.iter();
+        for change in changes.filter(|change| change.resource == UPDATE_RESOURCE) {
+            let progress = Progress::decode(change.object_json.clone())?;
             if progress.reset {
                 self.position = None;
                 self.n_resets += 1;
@@ -74,7 +77,10 @@ impl Tracker {
         assignment: &Assignment,
         mut found: impl FnMut(IpAddr),
     ) -> Result<(), Error> {
-        for update in updates(assignment) {
+        for change in &assignment.changes {
+            let Some(update) = update_in(change)? else {
+                continue;
+            };
             let slices = Readiness::decode(update)?.slices;
             slices
                 .iter()
@@ -85,14 +91,6 @@ impl Tracker {
         }
         Ok(())
     }
-}
-
-fn updates(assignment: &Assignment) -> impl Iterator<Item = Bytes> {
-    assignment
-        .changes
-        .iter()
-        .filter(|change| change.resource == UPDATE_RESOURCE)
-        .map(|change| change.object_json.clone())
 }
 
 #[cfg(test)]
