@@ -26,11 +26,11 @@ use prost::Message as _;
 use serde_json::json;
 use tokio::sync::Notify;
 
-use crate::assignment::references::{ReferenceCache, References};
+use crate::assignment::references::References;
 
-/// The size of the parts of a complete assignment and of the feed. The transport's buffer keeps the size of the largest message
-/// for as long as a session lasts.
-pub(crate) const PART_BYTES: usize = 4 << 10;
+/// The size of the parts of a complete assignment and of the feed. A part fits into one HTTP/2 frame and one TLS record, and a
+/// busy cluster's round into one part.
+pub(crate) const PART_BYTES: usize = if cfg!(test) { 4 << 10 } else { 15 << 10 };
 /// The size beyond which the pods of a difference go into further messages.
 const POD_MESSAGE_BYTES: usize = 16 << 10;
 /// The size limit for other changes, well below gRPC's. Routes and policies that replace each other should arrive together.
@@ -53,43 +53,36 @@ pub(crate) fn subscribe_all<const N: usize>(
     (changed, subscriptions)
 }
 
-/// What a node needs for its pods.
-pub(crate) struct NodeObjects {
-    pods: Vec<Arc<Object>>,
-    /// The pods, the objects that they refer to, their namespaces, and the node's volumes.
+/// What a node needs besides its pods.
+struct NodeObjects {
+    /// The objects that the pods refer to, their namespaces, and the node's volumes.
     objects: BTreeMap<Key, Arc<Object>>,
     /// The keys of all objects that the pods refer to, including those that do not exist yet.
-    pub(crate) referenced: BTreeSet<Key>,
+    referenced: BTreeSet<Key>,
 }
 
-pub(crate) fn node_objects(
-    snapshot: &Snapshot,
-    node: &str,
-    cache: &mut ReferenceCache,
-) -> NodeObjects {
-    let pods = snapshot.by_field(PODS, "spec.nodeName", node);
+fn node_objects(snapshot: &Snapshot, node: &str, pods: &[SentPod]) -> NodeObjects {
     let (mut objects, mut referenced) = (BTreeMap::new(), BTreeSet::new());
     let (mut needed, mut namespaces) = (BTreeSet::new(), BTreeSet::new());
-    for pod in &pods {
-        let references = cache.get(pod);
+    for SentPod { object, references } in pods {
         needed.extend(references.0.iter().cloned());
-        referenced.extend(claims(snapshot, &references).map(|(_, volume)| volume));
-        for volume in bound_volumes(snapshot, &references) {
+        referenced.extend(claims(snapshot, references).map(|(_, volume)| volume));
+        for volume in bound_volumes(snapshot, references) {
             needed.extend(secrets_of(&volume));
             objects.insert(volume.key.clone(), volume);
         }
-        namespaces.insert(Key::new(NAMESPACES, "", Arc::clone(&pod.key.namespace)));
-        objects.insert(pod.key.clone(), Arc::clone(pod));
+        namespaces.insert(&*object.key.namespace);
     }
-    cache.retain(|pod| objects.contains_key(pod));
-    let found = needed.iter().chain(&namespaces);
-    let found = found.filter_map(|key| snapshot.get(key));
+    let found = needed.iter().filter_map(|key| snapshot.get(key));
+    let namespaces = namespaces
+        .into_iter()
+        .filter_map(|name| snapshot.find(NAMESPACES, "", name));
     // Local volumes are included even if no pod uses them, because the agent deletes those that are not listed.
     let volumes = snapshot.by_field(PERSISTENT_VOLUMES, "spec.nodeName", node);
-    objects.extend(found.chain(volumes).map(|it| (it.key.clone(), it)));
+    let all = found.chain(namespaces).chain(volumes);
+    objects.extend(all.map(|it| (it.key.clone(), it)));
     referenced.append(&mut needed);
     NodeObjects {
-        pods,
         objects,
         referenced,
     }
@@ -151,10 +144,23 @@ fn labels_and_taints(node: &Object) -> Bytes {
 /// The node-specific objects that an agent has been sent.
 #[derive(Default)]
 pub(crate) struct SentObjects {
-    objects: BTreeMap<Key, Revision>,
-    /// The pods among them, in the order of the store's index.
-    pods: Vec<Arc<Object>>,
+    /// Sorted by key.
+    pods: Vec<SentPod>,
+    others: BTreeMap<Key, Revision>,
     labels_and_taints: Bytes,
+}
+
+struct SentPod {
+    object: Arc<Object>,
+    references: References,
+}
+
+#[derive(Default)]
+pub(crate) struct PodChanges {
+    pub(crate) removals: Vec<AssignmentChange>,
+    pub(crate) updates: Vec<AssignmentChange>,
+    /// Whether a pod has come or gone, or has other labels or references. Most changes are only new statuses.
+    pub(crate) affect_others: bool,
 }
 
 impl SentObjects {
@@ -175,59 +181,62 @@ impl SentObjects {
         Some(change)
     }
 
-    /// Records `desired` as sent and returns the changes that lead to it: removals first, and pods after what they need.
-    pub(crate) fn diff(
-        &mut self,
-        desired: &NodeObjects,
-        revision: Revision,
-    ) -> Vec<AssignmentChange> {
-        let mut changes = removals(self.objects.keys(), &desired.objects, revision);
-        self.objects
-            .retain(|key, _| desired.objects.contains_key(key));
-        let objects = desired.objects.values();
-        let others = objects.filter(|object| object.key.resource != PODS);
-        changes.extend(others.chain(&desired.pods).filter_map(|it| self.record(it)));
-        self.pods.clone_from(&desired.pods);
+    /// Records the node's pods as sent, and returns their changes.
+    pub(crate) fn diff_pods(&mut self, snapshot: &Snapshot, node: &str) -> PodChanges {
+        let mut current = snapshot.by_field(PODS, "spec.nodeName", node);
+        current.sort_by(|a, b| a.key.cmp(&b.key));
+        let sent = std::mem::replace(&mut self.pods, Vec::with_capacity(current.len()));
+        let mut sent = sent.into_iter().peekable();
+        let mut changes = PodChanges::default();
+        let remove = |pod: SentPod| removal(&pod.object.key, "", snapshot.revision());
+        for object in current {
+            while let Some(gone) = sent.next_if(|it| it.object.key < object.key) {
+                changes.removals.push(remove(gone));
+            }
+            let references = match sent.next_if(|it| it.object.key == object.key) {
+                Some(old) if old.object.revision == object.revision => old.references,
+                old => {
+                    let json = object.json_without_managed_fields();
+                    let references = References::of_pod(&object.key, &json);
+                    changes.affect_others |= !old.is_some_and(|old| {
+                        old.object.created == object.created
+                            && old.object.header.labels == object.header.labels
+                            && old.references == references
+                    });
+                    changes.updates.push(change(&object, json));
+                    references
+                }
+            };
+            self.pods.push(SentPod { object, references });
+        }
+        changes.removals.extend(sent.map(remove));
+        changes.affect_others |= !changes.removals.is_empty();
         changes
     }
 
-    /// The changes of the node's pods, without a look at what they refer to. Returns `None` and records nothing if a pod has come
-    /// or gone, or has other labels or references.
-    pub(crate) fn diff_pods_alone(
+    /// The pods of the last [`Self::diff_pods`].
+    pub(crate) fn pods(&self) -> impl Iterator<Item = &Object> {
+        self.pods.iter().map(|pod| &*pod.object)
+    }
+
+    /// Records what these pods need as sent. Returns the changes, removals first, and the keys that the pods refer to.
+    pub(crate) fn diff_others(
         &mut self,
         snapshot: &Snapshot,
         node: &str,
-        cache: &mut ReferenceCache,
-    ) -> Option<Vec<AssignmentChange>> {
-        let pods = snapshot.by_field(PODS, "spec.nodeName", node);
-        if pods.len() != self.pods.len() {
-            return None;
-        }
-        let mut updated = Vec::new();
-        for (old, new) in self.pods.iter().zip(&pods) {
-            if old.key == new.key && old.revision == new.revision {
-                continue;
-            }
-            let is_alike = old.key == new.key
-                && old.created == new.created
-                && old.header.labels[..] == new.header.labels[..]
-                && Arc::ptr_eq(&cache.get(old), &cache.get(new));
-            if !is_alike {
-                return None;
-            }
-            updated.push(new);
-        }
-        let mut changes = Vec::from_iter(self.diff_node(snapshot, node));
-        changes.extend(updated.into_iter().filter_map(|pod| self.record(pod)));
-        self.pods = pods;
-        Some(changes)
-    }
-
-    /// Records an object as sent, and returns its change unless the agent has it already.
-    fn record(&mut self, object: &Object) -> Option<AssignmentChange> {
-        let sent = self.objects.insert(object.key.clone(), object.revision);
-        (sent != Some(object.revision))
-            .then(|| change(object, object.json_without_managed_fields()))
+    ) -> (Vec<AssignmentChange>, BTreeSet<Key>) {
+        let NodeObjects {
+            objects,
+            referenced,
+        } = node_objects(snapshot, node, &self.pods);
+        let mut changes = removals(self.others.keys(), &objects, snapshot.revision());
+        let updated = objects
+            .values()
+            .filter(|it| self.others.get(&it.key) != Some(&it.revision));
+        changes.extend(updated.map(|it| change(it, it.json_without_managed_fields())));
+        let revisions = objects.into_iter().map(|(key, it)| (key, it.revision));
+        self.others = revisions.collect();
+        (changes, referenced)
     }
 }
 
@@ -251,9 +260,9 @@ pub(crate) fn removals<'a, T>(
 /// The change that removes an object from a node.
 pub(crate) fn removal(key: &Key, uid: &str, revision: Revision) -> AssignmentChange {
     AssignmentChange {
-        resource: key.resource.to_string(),
-        namespace: key.namespace.to_string(),
-        name: key.name.to_string(),
+        resource: key.resource.as_str().to_owned(),
+        namespace: String::from(&*key.namespace),
+        name: String::from(&*key.name),
         uid: uid.to_owned(),
         revision,
         object_json: Bytes::new(),

@@ -64,7 +64,7 @@ pub(crate) struct ReplicaState {
     pub(crate) feed: Feed,
     pub(crate) routes: Arc<IngressRoutes>,
     pub(crate) patches: PatchCache,
-    pub(crate) policies: watch::Receiver<Arc<network_policies::PolicySet>>,
+    pub(crate) policies: watch::Receiver<Arc<network_policies::Policies>>,
     pub(crate) stopping: watch::Sender<bool>,
 }
 

@@ -2,9 +2,11 @@
 //! encoded once for all sessions, each of which only holds its position in a table.
 //!
 //! Sessions are woken in rounds. The first change starts a round at once; the next round follows after a rest that grows with
-//! the number of sessions. So the number of messages depends on time, and not on the rate of changes.
+//! the number of sessions. So the number of messages depends on time, and not on the rate of changes. The changes of a
+//! round are encoded once, too. Only a session that resumes or has missed a round encodes a pass of its own.
 
 mod form;
+mod pass;
 pub(crate) mod reader;
 mod slice;
 mod table;
@@ -14,9 +16,11 @@ mod tests;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, ResourceId, SERVICES};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_feed::Offer;
+use kontiki_proto::node::AssignmentChange;
 use kontiki_state::{Store, Subscription};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
@@ -25,7 +29,7 @@ use tokio::time::{Instant, sleep_until};
 use self::form::Form;
 use self::reader::Reader;
 use self::table::Table;
-use crate::assignment::network_policies::PolicySet;
+use crate::assignment::network_policies::Policies;
 use crate::assignment::subscribe_all;
 
 const RESOURCES: [&ResourceId; 3] = [SERVICES, ENDPOINT_SLICES, NODES];
@@ -56,7 +60,7 @@ impl Feed {
     pub(crate) fn start(
         store: Store,
         history_id: &str,
-        policies: watch::Receiver<Arc<PolicySet>>,
+        policies: watch::Receiver<Arc<Policies>>,
     ) -> Self {
         let (changed, subscriptions) = subscribe_all(&store, RESOURCES);
         changed.notify_one();
@@ -67,7 +71,9 @@ impl Feed {
         });
         let rounds = watch::Sender::new(());
         let (running, stopped) = oneshot::channel();
+        let epoch = epoch(history_id);
         let follower = Follower {
+            epoch,
             tables: Arc::clone(&tables),
             rounds: rounds.clone(),
             policies,
@@ -78,7 +84,7 @@ impl Feed {
         Self {
             tables,
             rounds,
-            epoch: epoch(history_id),
+            epoch,
             _running: running,
         }
     }
@@ -94,7 +100,7 @@ impl Feed {
             Some(_) => Arc::clone(&self.tables.compact),
             None => self.tables.whole(),
         };
-        Reader::new(table, self.epoch, offer.and_then(|offer| offer.position))
+        Reader::new(table, self.epoch, offer)
     }
 }
 
@@ -123,9 +129,10 @@ impl Tables {
 }
 
 struct Follower {
+    epoch: u64,
     tables: Arc<Tables>,
     rounds: watch::Sender<()>,
-    policies: watch::Receiver<Arc<PolicySet>>,
+    policies: watch::Receiver<Arc<Policies>>,
     changed: Arc<Notify>,
     _subscriptions: [Subscription; RESOURCES.len()],
 }
@@ -143,11 +150,21 @@ impl Follower {
                 () = self.changed.notified() => is_due |= self.tables.follow(),
             }
             if is_due && Instant::now() >= rested {
+                self.tables.compact.end_round(self.epoch);
                 self.rounds.send_replace(());
                 is_due = false;
                 rested = Instant::now() + rest(self.rounds.receiver_count());
             }
         }
+    }
+}
+
+/// The change in which a message of the feed travels.
+fn carrying(resource: &str, content: Bytes) -> AssignmentChange {
+    AssignmentChange {
+        resource: resource.to_owned(),
+        object_json: content,
+        ..AssignmentChange::default()
     }
 }
 

@@ -15,8 +15,9 @@ use kontiki_apimachinery::network_policy::RESOURCE;
 use kontiki_apimachinery::selector::LabelSelector;
 use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_controllers::SelectorIndex;
 use kontiki_proto::node::AssignmentChange;
-use kontiki_state::{Key, Object, Snapshot, Store, Subscription};
+use kontiki_state::{Key, Object, Revision, Store, Subscription};
 use tokio::sync::{Notify, watch};
 
 use self::resolver::Resolver;
@@ -27,16 +28,65 @@ const DEBOUNCE: Duration = Duration::from_millis(50);
 const RESOURCES: [&ResourceId; 3] = [RESOURCE, PODS, NAMESPACES];
 
 /// A policy whose peer selectors have been resolved to addresses.
-pub(crate) struct ResolvedPolicy {
+struct ResolvedPolicy {
     object: Arc<Object>,
     pods: LabelSelector,
     json: Bytes,
 }
 
-pub(crate) type PolicySet = BTreeMap<Key, Arc<ResolvedPolicy>>;
+type PolicySet = BTreeMap<Key, Arc<ResolvedPolicy>>;
+/// The number of policies and their newest revision. It changes whenever a policy is created, edited or deleted.
+type Version = (usize, Revision);
+
+/// All policies, prepared so that a session's work does not grow with their number.
+#[derive(Default)]
+pub(crate) struct Policies {
+    resolved: PolicySet,
+    version: Version,
+    /// The selectors of the pods that the policies isolate.
+    selectors: Arc<SelectorIndex>,
+}
+
+impl Policies {
+    pub(crate) fn count(&self) -> usize {
+        self.resolved.len()
+    }
+
+    fn successor(&self, resolved: PolicySet) -> Self {
+        let revisions = resolved.values().map(|policy| policy.object.revision);
+        let version = (resolved.len(), revisions.max().unwrap_or(0));
+        let selectors = if version == self.version {
+            Arc::clone(&self.selectors)
+        } else {
+            let mut selectors = SelectorIndex::default();
+            for (key, policy) in &resolved {
+                selectors.insert(&key.namespace, &key.name, policy.pods.clone());
+            }
+            Arc::new(selectors)
+        };
+        Self {
+            resolved,
+            version,
+            selectors,
+        }
+    }
+
+    fn isolating(&self, pod: &Object) -> Vec<(Key, Arc<ResolvedPolicy>)> {
+        let namespace = &pod.key.namespace;
+        self.selectors
+            .matching(namespace, &pod.header.labels)
+            .into_iter()
+            .filter_map(|name| {
+                let key = Key::new(RESOURCE, Arc::clone(namespace), name);
+                let policy = Arc::clone(self.resolved.get(&key)?);
+                Some((key, policy))
+            })
+            .collect()
+    }
+}
 
 /// Follows a store until the last receiver is dropped.
-pub(crate) fn start(store: Store) -> watch::Receiver<Arc<PolicySet>> {
+pub(crate) fn start(store: Store) -> watch::Receiver<Arc<Policies>> {
     let (sender, receiver) = watch::channel(Arc::default());
     let (changed, subscriptions) = subscribe_all(&store, RESOURCES);
     changed.notify_one();
@@ -49,7 +99,7 @@ async fn follow(
     store: Store,
     changed: Arc<Notify>,
     _subscriptions: [Subscription; RESOURCES.len()],
-    sender: watch::Sender<Arc<PolicySet>>,
+    sender: watch::Sender<Arc<Policies>>,
 ) {
     let mut resolver = Resolver::default();
     loop {
@@ -59,12 +109,13 @@ async fn follow(
             () = changed.notified() => {}
         }
         let snapshot = store.snapshot();
-        if snapshot.count(RESOURCE) == 0 && sender.borrow().is_empty() {
+        if snapshot.count(RESOURCE) == 0 && sender.borrow().count() == 0 {
             resolver = Resolver::default();
             continue;
         }
         if resolver.update(&snapshot) {
-            sender.send_replace(Arc::new(resolver.resolved.clone()));
+            let policies = sender.borrow().successor(resolver.resolved.clone());
+            sender.send_replace(Arc::new(policies));
         }
         drop(snapshot);
         tokio::time::sleep(DEBOUNCE).await;
@@ -75,40 +126,24 @@ async fn follow(
 #[derive(Default)]
 pub(crate) struct SentPolicies {
     policies: PolicySet,
-    /// The `version` of the set from which they were chosen.
-    chosen_from: (usize, u64),
-}
-
-/// The number of policies and their newest revision. It changes whenever a policy is created, edited or deleted.
-fn version(all: &PolicySet) -> (usize, u64) {
-    let revisions = all.values().map(|policy| policy.object.revision);
-    (all.len(), revisions.max().unwrap_or(0))
+    /// The version of the policies from which they were chosen.
+    chosen_from: Version,
 }
 
 impl SentPolicies {
-    /// Records the policies that select a pod on the node as sent, and returns the changes that lead to them.
-    pub(crate) fn diff(
+    /// Records the policies that select one of the node's pods as sent, and returns the changes that lead to them.
+    pub(crate) fn diff<'a>(
         &mut self,
-        all: &PolicySet,
-        snapshot: &Snapshot,
-        node: &str,
+        all: &Policies,
+        pods: impl Iterator<Item = &'a Object>,
+        revision: Revision,
     ) -> Vec<AssignmentChange> {
-        self.chosen_from = version(all);
-        if all.is_empty() && self.policies.is_empty() {
+        self.chosen_from = all.version;
+        if all.resolved.is_empty() && self.policies.is_empty() {
             return Vec::new();
         }
-        let pods = snapshot.by_field(PODS, "spec.nodeName", node);
-        let selects_local_pod = |(key, policy): &(&Key, &Arc<ResolvedPolicy>)| {
-            pods.iter().any(|pod| {
-                pod.key.namespace == key.namespace && policy.pods.matches(&pod.header.labels[..])
-            })
-        };
-        let desired: PolicySet = all
-            .iter()
-            .filter(selects_local_pod)
-            .map(|(key, policy)| (key.clone(), Arc::clone(policy)))
-            .collect();
-        let mut changes = removals(self.policies.keys(), &desired, snapshot.revision());
+        let desired: PolicySet = pods.flat_map(|pod| all.isolating(pod)).collect();
+        let mut changes = removals(self.policies.keys(), &desired, revision);
         for (key, policy) in &desired {
             let sent = self.policies.get(key);
             if !sent.is_some_and(|sent| Arc::ptr_eq(sent, policy)) {
@@ -121,13 +156,13 @@ impl SentPolicies {
 
     /// Like [`Self::diff`] for a node whose pods are the same, without matching selectors. Returns `None` and records nothing if
     /// more than the addresses of peers may have changed.
-    pub(crate) fn diff_peers(&mut self, all: &PolicySet) -> Option<Vec<AssignmentChange>> {
-        if self.chosen_from != version(all) {
+    pub(crate) fn diff_peers(&mut self, all: &Policies) -> Option<Vec<AssignmentChange>> {
+        if self.chosen_from != all.version {
             return None;
         }
         let mut changes = Vec::new();
         for (key, sent) in &mut self.policies {
-            if let Some(policy) = all.get(key).filter(|policy| !Arc::ptr_eq(policy, sent)) {
+            if let Some(policy) = all.resolved.get(key).filter(|it| !Arc::ptr_eq(it, sent)) {
                 changes.push(change(&policy.object, policy.json.clone()));
                 *sent = Arc::clone(policy);
             }

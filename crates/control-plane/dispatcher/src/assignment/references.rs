@@ -1,101 +1,98 @@
 //! The ConfigMaps, Secrets, volume claims and resource claims that a pod refers to, and that its node may therefore read.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{EnvFromSource, EnvVar, Pod, Volume};
+use k8s_openapi::api::core::v1::{
+    EnvFromSource, EnvVarSource, LocalObjectReference, Pod, PodExtendedResourceClaimStatus,
+    PodResourceClaim, PodResourceClaimStatus, PodSpec, PodStatus, Volume,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kontiki_apimachinery::volumes::pod_claim_names;
 use kontiki_base::resources::{CONFIG_MAPS, PERSISTENT_VOLUME_CLAIMS, ResourceId, SECRETS};
 use kontiki_kinds::resource::devices::{ResolvedClaim, pod_claims, resolve_claim};
 use kontiki_kinds::resource::{devices, extended};
-use kontiki_state::{Key, Object, Revision};
+use kontiki_state::Key;
 use serde::Deserialize;
-use serde_json::value::RawValue;
 
-/// Caches the references of a node's pods across revisions, because most updates only change the status.
-#[derive(Default)]
-pub(crate) struct ReferenceCache(BTreeMap<Key, CacheEntry>);
-
-struct CacheEntry {
-    revision: Revision,
-    source: Option<u64>,
-    references: Arc<References>,
+/// The fields of a pod that can hold references. Decoding all of it would take several times as long.
+#[derive(Deserialize, Default)]
+struct PartialPod {
+    spec: Option<PartialSpec>,
+    status: Option<PartialStatus>,
 }
 
-impl ReferenceCache {
-    pub(crate) fn get(&mut self, pod: &Object) -> Arc<References> {
-        let cached = self.0.get(&pod.key);
-        if let Some(cached) = cached.filter(|cached| cached.revision == pod.revision) {
-            return Arc::clone(&cached.references);
-        }
-        let source = source(pod);
-        let same = cached.filter(|cached| source.is_some() && cached.source == source);
-        let references = match same {
-            Some(cached) => Arc::clone(&cached.references),
-            None => Arc::new(References::from_pod(pod)),
-        };
-        let cached = CacheEntry {
-            revision: pod.revision,
-            source,
-            references: Arc::clone(&references),
-        };
-        self.0.insert(pod.key.clone(), cached);
-        references
-    }
-
-    /// Drops the entries of pods that have left the node.
-    pub(crate) fn retain(&mut self, is_on_node: impl Fn(&Key) -> bool) {
-        self.0.retain(|pod, _| is_on_node(pod));
-    }
+#[derive(Deserialize, Default)]
+#[serde(rename_all = "camelCase")]
+struct PartialSpec {
+    containers: Option<Vec<PartialContainer>>,
+    init_containers: Option<Vec<PartialContainer>>,
+    ephemeral_containers: Option<Vec<PartialContainer>>,
+    image_pull_secrets: Option<Vec<LocalObjectReference>>,
+    resource_claims: Option<Vec<PodResourceClaim>>,
+    volumes: Option<Vec<Volume>>,
 }
 
-/// The parts of a pod that can hold references, as raw JSON.
 #[derive(Deserialize)]
-struct RawPod<'a> {
-    #[serde(borrow)]
-    spec: &'a RawValue,
-    #[serde(borrow, default)]
-    status: RawStatus<'a>,
+#[serde(rename_all = "camelCase")]
+struct PartialContainer {
+    env: Option<Vec<PartialVariable>>,
+    env_from: Option<Vec<EnvFromSource>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct PartialVariable {
+    value_from: Option<Box<EnvVarSource>>,
 }
 
 /// Names the resource claims that were created from templates and for extended resources.
 #[derive(Deserialize, Default)]
 #[serde(rename_all = "camelCase")]
-struct RawStatus<'a> {
-    #[serde(borrow)]
-    resource_claim_statuses: Option<&'a RawValue>,
-    #[serde(borrow)]
-    extended_resource_claim_status: Option<&'a RawValue>,
+struct PartialStatus {
+    resource_claim_statuses: Option<Vec<PodResourceClaimStatus>>,
+    extended_resource_claim_status: Option<PodExtendedResourceClaimStatus>,
 }
 
-/// A hash that changes when the references of a pod may have changed; `None` if the pod cannot be decoded.
-fn source(pod: &Object) -> Option<u64> {
-    let bytes = pod.bytes();
-    let RawPod { spec, status } = serde_json::from_slice(&bytes).ok()?;
-    let claim_statuses = [
-        status.resource_claim_statuses,
-        status.extended_resource_claim_status,
-    ]
-    .map(|it| it.map(RawValue::get));
-    let mut hasher = DefaultHasher::new();
-    (spec.get(), claim_statuses).hash(&mut hasher);
-    Some(hasher.finish())
-}
-
-/// The keys of the ConfigMaps, Secrets and claims that a pod refers to.
-pub(crate) struct References(pub(crate) BTreeSet<Key>);
+/// The sorted keys of the ConfigMaps, Secrets and claims that a pod refers to.
+#[derive(PartialEq, Eq)]
+pub(crate) struct References(pub(crate) Box<[Key]>);
 
 impl References {
-    fn from_pod(object: &Object) -> Self {
+    /// A pod that cannot be decoded has none.
+    pub(crate) fn of_pod(key: &Key, json: &[u8]) -> Self {
+        let PartialPod { spec, status } = serde_json::from_slice(json).unwrap_or_default();
+        let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
         let mut collector = Collector {
-            namespace: Arc::clone(&object.key.namespace),
+            namespace: Arc::clone(&key.namespace),
             keys: BTreeSet::new(),
         };
-        if let Ok(pod) = object.typed::<Pod>() {
-            collector.pod(&pod);
+        let lists = [
+            spec.containers,
+            spec.init_containers,
+            spec.ephemeral_containers,
+        ];
+        for container in lists.iter().flatten().flatten() {
+            collector.environment(container);
         }
-        Self(collector.keys)
+        collector.pod(&Pod {
+            metadata: ObjectMeta {
+                name: Some(String::from(&*key.name)),
+                ..ObjectMeta::default()
+            },
+            spec: Some(PodSpec {
+                image_pull_secrets: spec.image_pull_secrets,
+                resource_claims: spec.resource_claims,
+                volumes: spec.volumes,
+                ..PodSpec::default()
+            }),
+            status: Some(PodStatus {
+                resource_claim_statuses: status.resource_claim_statuses,
+                extended_resource_claim_status: status.extended_resource_claim_status,
+                ..PodStatus::default()
+            }),
+        });
+        Self(collector.keys.into_iter().collect())
     }
 }
 
@@ -125,13 +122,6 @@ impl Collector {
         for volume in spec.volumes.iter().flatten() {
             self.volume(volume);
         }
-        let init = spec.init_containers.iter().flatten();
-        for container in spec.containers.iter().chain(init) {
-            self.environment(container.env.as_ref(), container.env_from.as_ref());
-        }
-        for container in spec.ephemeral_containers.iter().flatten() {
-            self.environment(container.env.as_ref(), container.env_from.as_ref());
-        }
     }
 
     fn volume(&mut self, volume: &Volume) {
@@ -157,12 +147,8 @@ impl Collector {
         }
     }
 
-    fn environment(
-        &mut self,
-        variables: Option<&Vec<EnvVar>>,
-        sources: Option<&Vec<EnvFromSource>>,
-    ) {
-        let variables = variables.into_iter().flatten();
+    fn environment(&mut self, container: &PartialContainer) {
+        let variables = container.env.iter().flatten();
         for from in variables.filter_map(|variable| variable.value_from.as_ref()) {
             if let Some(source) = &from.config_map_key_ref {
                 self.config_map(&source.name);
@@ -171,7 +157,7 @@ impl Collector {
                 self.secret(&source.name);
             }
         }
-        for from in sources.into_iter().flatten() {
+        for from in container.env_from.iter().flatten() {
             if let Some(source) = &from.config_map_ref {
                 self.config_map(&source.name);
             }
@@ -199,12 +185,17 @@ impl Collector {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
     use kontiki_base::resources::PODS;
-    use kontiki_state::Header;
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+
+    fn references(pod: &Value) -> String {
+        let key = Key::new(PODS, "web", "p");
+        let References(keys) = References::of_pod(&key, pod.to_string().as_bytes());
+        let names: Vec<String> = keys.iter().map(Key::to_string).collect();
+        names.join(" ")
+    }
 
     #[test]
     fn all_kinds_of_references_are_found() {
@@ -219,43 +210,29 @@ mod tests {
                 {"ephemeral": {"volumeClaimTemplate": {"spec": {}}}, "name": "v2"},
             ],
             "initContainers": [{"name": "i", "envFrom": [{"configMapRef": {"name": "c3"}}, {"secretRef": {"name": "s3"}}]}],
+            "ephemeralContainers": [{"name": "d", "envFrom": [{"secretRef": {"name": "s5"}}]}],
             "containers": [{"name": "m", "env": [
                 {"name": "A", "valueFrom": {"configMapKeyRef": {"name": "c4", "key": "k"}}},
                 {"name": "B", "valueFrom": {"secretKeyRef": {"name": "s4", "key": "k"}}},
                 {"name": "PLAIN", "value": "v"},
             ]}],
         }});
-        let bytes = Bytes::from(serde_json::to_vec(&pod).unwrap());
-        let pod = Object::new(Key::new(PODS, "web", "p"), 1, 1, Header::default(), bytes);
-        let References(keys) = References::from_pod(&pod);
-        let names: Vec<String> = keys.iter().map(Key::to_string).collect();
         assert_eq!(
-            names.join(" "),
+            references(&pod),
             "configmaps/web/c1 configmaps/web/c2 configmaps/web/c3 \
             configmaps/web/c4 persistentvolumeclaims/web/p-v2 persistentvolumeclaims/web/v1 \
-            secrets/web/pull secrets/web/s1 secrets/web/s2 secrets/web/s3 secrets/web/s4"
+            secrets/web/pull secrets/web/s1 secrets/web/s2 secrets/web/s3 secrets/web/s4 \
+            secrets/web/s5"
         );
     }
+
     #[test]
-    fn references_are_recomputed_only_if_they_may_have_changed() {
-        let mut cache = ReferenceCache::default();
-        let mut get = |revision, pod: serde_json::Value| {
-            let bytes = Bytes::from(serde_json::to_vec(&pod).unwrap());
-            let key = Key::new(PODS, "web", "p");
-            cache.get(&Object::new(key, revision, 1, Header::default(), bytes))
-        };
-        let volume = |name: &str| json!({"volumes": [{"name": "a", "configMap": {"name": name}}]});
-        let first = get(1, json!({"spec": volume("c1")}));
-        let status = json!({"phase": "Running"});
-        let second = get(2, json!({"spec": volume("c1"), "status": status}));
-        assert!(Arc::ptr_eq(&first, &second), "only the phase changed");
-        let third = get(3, json!({"spec": volume("c2"), "status": status}));
-        assert!(third.0.contains(&Key::new(CONFIG_MAPS, "web", "c2")));
+    fn status_names_the_claims_of_templates() {
         let spec = json!({"resourceClaims": [{"name": "gpu", "resourceClaimTemplateName": "t"}]});
-        assert!(get(4, json!({"spec": spec, "status": status})).0.is_empty());
+        assert_eq!(references(&json!({"spec": spec})), "");
         let claims = json!([{"name": "gpu", "resourceClaimName": "p-gpu"}]);
-        let status = json!({"resourceClaimStatuses": claims});
-        let fifth = get(5, json!({"spec": spec, "status": status}));
-        assert!(fifth.0.contains(&Key::new(devices::CLAIMS, "web", "p-gpu")));
+        let pod = json!({"spec": spec, "status": {"resourceClaimStatuses": claims}});
+        let expected = Key::new(devices::CLAIMS, "web", "p-gpu");
+        assert_eq!(references(&pod), expected.to_string());
     }
 }

@@ -15,10 +15,11 @@ use tokio::sync::broadcast::error::RecvError;
 use tokio::sync::{Notify, broadcast, watch};
 
 use crate::assignment::feed::reader::{Outdated, Reader};
-use crate::assignment::network_policies::{PolicySet, SentPolicies};
+use crate::assignment::network_policies::{Policies, SentPolicies};
 use crate::assignment::patches::Patcher;
-use crate::assignment::references::ReferenceCache;
-use crate::assignment::{self, PART_BYTES, SentObjects, ingress, is_pod_update, old_agents, waker};
+use crate::assignment::{
+    self, PART_BYTES, PodChanges, SentObjects, ingress, is_pod_update, old_agents, waker,
+};
 use crate::replica::ReplicaState;
 
 /// How many parts of the feed may go ahead of the node's own changes.
@@ -35,9 +36,8 @@ pub(super) struct Assigner {
     _subscriptions: [Subscription; 2],
     /// Subscriptions to the objects that the node's pods refer to, including missing ones.
     watches: BTreeMap<Key, Subscription>,
-    references: ReferenceCache,
     sent: SentObjects,
-    policies: watch::Receiver<Arc<PolicySet>>,
+    policies: watch::Receiver<Arc<Policies>>,
     sent_policies: SentPolicies,
     /// Whether a pod was sent while a new policy had yet to be resolved. That policy may isolate it, so it waits for no round.
     awaits_policies: bool,
@@ -99,7 +99,6 @@ impl Assigner {
             others_changed,
             _subscriptions: subscriptions,
             watches: BTreeMap::new(),
-            references: ReferenceCache::default(),
             sent: SentObjects::default(),
             policies: replica.policies.clone(),
             sent_policies: SentPolicies::default(),
@@ -148,7 +147,7 @@ impl Assigner {
     pub(super) fn handle(&mut self, trigger: Trigger) {
         let changes = match trigger {
             Trigger::Pods => self.diff_pods(),
-            Trigger::OtherObjects => self.diff_everything(&self.replica.snapshot()),
+            Trigger::OtherObjects => self.diff_everything(),
             Trigger::Round => {
                 self.has_unread = true;
                 if !self.policies.has_changed().unwrap_or(false) {
@@ -157,7 +156,7 @@ impl Assigner {
                 let resolved = Arc::clone(&self.policies.borrow_and_update());
                 match self.sent_policies.diff_peers(&resolved) {
                     Some(changes) => changes,
-                    None => self.diff_everything(&self.replica.snapshot()),
+                    None => self.diff_everything(),
                 }
             }
             Trigger::Ingress(batch) => {
@@ -171,7 +170,9 @@ impl Assigner {
             Trigger::MissedIngress => return self.begin_complete(),
         };
         // A pod's environment names the Services that were created before it.
-        if changes.iter().any(is_pod_update) {
+        if changes.iter().any(is_pod_update)
+            && self.reader.as_ref().is_some_and(Reader::lacks_services)
+        {
             self.send_feed_first();
         }
         self.queue(changes);
@@ -257,7 +258,7 @@ impl Assigner {
 
     /// Lets the feed go ahead of the changes that are queued next, without waiting for a round.
     fn send_feed_first(&mut self) {
-        if let Some(reader) = &self.reader {
+        if let Some(reader) = &mut self.reader {
             reader.catch_up();
             self.has_unread = true;
         }
@@ -279,7 +280,7 @@ impl Assigner {
         self.sent = SentObjects::default();
         self.sent_policies = SentPolicies::default();
         self.patcher = self.patcher.take().map(|_| Patcher::default());
-        let changes = self.diff_everything(&self.replica.snapshot());
+        let changes = self.diff_everything();
         self.queue(changes);
         let routes = self.ingress_revision.as_mut().map(|sent| {
             let (revision, routes) = self.replica.routes.complete();
@@ -294,24 +295,34 @@ impl Assigner {
         });
     }
 
-    /// Most changes of a pod are new statuses, which affect no other object.
     fn diff_pods(&mut self) -> Vec<AssignmentChange> {
         let snapshot = self.replica.snapshot();
-        self.sent
-            .diff_pods_alone(&snapshot, &self.node, &mut self.references)
-            .unwrap_or_else(|| self.diff_everything(&snapshot))
+        let pods = self.sent.diff_pods(&snapshot, &self.node);
+        if pods.affect_others {
+            return self.with_others(pods, &snapshot);
+        }
+        let node = self.sent.diff_node(&snapshot, &self.node);
+        node.into_iter().chain(pods.updates).collect()
     }
 
-    /// The changes of the node's own objects. Policies, labels and taints come before the pods that they affect.
-    fn diff_everything(&mut self, snapshot: &Snapshot) -> Vec<AssignmentChange> {
-        let resolved = Arc::clone(&self.policies.borrow_and_update());
-        let mut changes = self.sent_policies.diff(&resolved, snapshot, &self.node);
+    fn diff_everything(&mut self) -> Vec<AssignmentChange> {
+        let snapshot = self.replica.snapshot();
+        let pods = self.sent.diff_pods(&snapshot, &self.node);
+        self.with_others(pods, &snapshot)
+    }
+
+    /// Adds the changes of the node's other objects to those of its pods. A pod comes after everything that affects it.
+    fn with_others(&mut self, pods: PodChanges, snapshot: &Snapshot) -> Vec<AssignmentChange> {
+        let policies = Arc::clone(&self.policies.borrow_and_update());
+        self.awaits_policies = snapshot.count(NETWORK_POLICIES) > policies.count()
+            && (self.awaits_policies || !pods.updates.is_empty());
+        let mut changes = self
+            .sent_policies
+            .diff(&policies, self.sent.pods(), snapshot.revision());
         changes.extend(self.sent.diff_node(snapshot, &self.node));
-        let desired = assignment::node_objects(snapshot, &self.node, &mut self.references);
-        changes.extend(self.sent.diff(&desired, snapshot.revision()));
-        self.subscribe_to(desired.referenced, snapshot);
-        self.awaits_policies = snapshot.count(NETWORK_POLICIES) > resolved.len()
-            && (self.awaits_policies || changes.iter().any(is_pod_update));
+        let (others, referenced) = self.sent.diff_others(snapshot, &self.node);
+        changes.extend(pods.removals.into_iter().chain(others).chain(pods.updates));
+        self.subscribe_to(referenced, snapshot);
         changes
     }
 

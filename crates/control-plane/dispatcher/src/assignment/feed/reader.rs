@@ -1,29 +1,36 @@
 //! One session's position in a table of the feed. It reads in small parts, as fast as its agent takes them.
 //!
 //! A pass goes from the position to the end of the table. Only at its end does the node have the state of one revision.
+//! Wherever it can, a reader takes a pass that is encoded already: that of the last round, or that of the whole table.
 
-use std::ops::Bound;
 use std::sync::Arc;
 
-use kontiki_base::resources::{NODES, SERVICES};
-use kontiki_feed::UPDATE_RESOURCE;
-use kontiki_proto::node::{AssignmentChange, FeedObject, FeedPosition, FeedSlice, FeedUpdate};
+use kontiki_feed::{Offer, UPDATE_RESOURCE};
+use kontiki_proto::node::{AssignmentChange, FeedPosition, FeedUpdate};
 use kontiki_state::Revision;
 use prost::Message as _;
 
+use super::carrying;
 use super::form::Form;
+use super::pass::SharedPass;
 use super::table::{Content, Entry, Place, Table};
 use crate::assignment::{PART_BYTES, removal};
 
 pub(crate) struct Reader {
     table: Arc<Table>,
     epoch: u64,
-    /// The revision at which the last pass ended; 0 if the node has nothing.
+    accepts_compression: bool,
+    /// The revision at which the last pass ended, or the shared one will end; 0 if the node has nothing.
     known: Revision,
     /// The last entry that was read.
     cursor: Place,
     /// Deletions up to this revision are of objects that the node has never had.
     start: Revision,
+    /// The shared pass that is being read, and the index of its next part.
+    shared: Option<(Arc<SharedPass>, usize)>,
+    /// Whether the node has exactly the state at `known`, and needs nothing newer than the last round. A node that resumes may
+    /// have parts of a later state, to which a round's changes do not apply.
+    follows_rounds: bool,
     /// Whether the node has yet to be told to forget what it has.
     must_reset: bool,
     /// Whether the node has to be told the position at the end of this pass.
@@ -41,27 +48,43 @@ pub(crate) struct Part {
 pub(crate) struct Outdated;
 
 impl Reader {
-    pub(super) fn new(table: Arc<Table>, epoch: u64, position: Option<FeedPosition>) -> Self {
+    pub(super) fn new(table: Arc<Table>, epoch: u64, offer: Option<Offer>) -> Self {
         table.catch_up();
         let state = table.read();
         let (start, resumable) = (state.revision, state.floor..=state.revision);
         drop(state);
-        let resumed = position.filter(|it| it.epoch == epoch && resumable.contains(&it.revision));
-        let known = resumed.map(|position| position.revision);
-        Self {
+        let known = offer
+            .and_then(|offer| offer.position)
+            .filter(|it| it.epoch == epoch && resumable.contains(&it.revision))
+            .map(|position| position.revision);
+        let mut reader = Self {
             table,
             epoch,
+            accepts_compression: offer.is_some_and(|offer| offer.accepts_compression),
             known: known.unwrap_or(0),
             cursor: (known.unwrap_or(0), u64::MAX),
             start: known.unwrap_or(start),
+            shared: None,
+            follows_rounds: false,
             must_reset: known.is_none(),
             must_report: true,
+        };
+        if reader.must_reset && reader.accepts_compression {
+            let pass = reader.table.full_pass();
+            reader.start = pass.to;
+            reader.advance_to(pass.to);
+            reader.shared = Some((pass, 0));
         }
+        reader
     }
 
     /// Makes the next pass send everything.
     pub(crate) fn rewind(&mut self) {
-        *self = Self::new(Arc::clone(&self.table), self.epoch, None);
+        let offer = Offer {
+            position: None,
+            accepts_compression: self.accepts_compression,
+        };
+        *self = Self::new(Arc::clone(&self.table), self.epoch, Some(offer));
     }
 
     /// Makes the next pass fit for a complete assignment, after which only an agent of the compact form keeps its objects.
@@ -76,12 +99,59 @@ impl Reader {
     }
 
     /// Makes the pass include everything that the store has now.
-    pub(crate) fn catch_up(&self) {
+    pub(crate) fn catch_up(&mut self) {
         self.table.catch_up();
+        self.follows_rounds = false;
+    }
+
+    /// Whether the store may have a change of a Service that the node lacks.
+    pub(crate) fn lacks_services(&self) -> bool {
+        self.table.has_services_after(self.known)
     }
 
     /// The next entries, of about [`PART_BYTES`].
     pub(crate) fn read(&mut self) -> Result<Part, Outdated> {
+        if self.shared.is_none()
+            && self.follows_rounds
+            && let Some(round) = self.table.round().filter(|it| it.from <= self.known)
+        {
+            let has_news = round.last_change > self.known;
+            self.advance_to(round.to.max(self.known));
+            if !has_news {
+                return Ok(Part {
+                    changes: Vec::new(),
+                    is_last: true,
+                });
+            }
+            self.shared = Some((round, 0));
+        }
+        self.read_shared().map_or_else(|| self.read_table(), Ok)
+    }
+
+    fn advance_to(&mut self, revision: Revision) {
+        self.known = revision;
+        self.cursor = (revision, u64::MAX);
+    }
+
+    fn read_shared(&mut self) -> Option<Part> {
+        let (pass, idx) = self.shared.take()?;
+        let mut changes = vec![pass.parts.get(idx)?.clone()];
+        if self.must_reset
+            && let Some(reset) = self.wrap(Vec::new(), false)
+        {
+            changes.insert(0, reset);
+        }
+        if idx + 1 < pass.parts.len() {
+            self.shared = Some((pass, idx + 1));
+        }
+        // The session may have been woken for another round meanwhile, and will not be woken for it again.
+        let is_last = self.shared.is_none()
+            && self.follows_rounds
+            && self.table.round().is_some_and(|it| it.to <= self.known);
+        Some(Part { changes, is_last })
+    }
+
+    fn read_table(&mut self) -> Result<Part, Outdated> {
         let table = Arc::clone(&self.table);
         let state = table.read();
         if state.floor > self.cursor.0.max(self.start) {
@@ -89,8 +159,7 @@ impl Reader {
         }
         let (mut changes, mut update, mut n_bytes) = (Vec::new(), Vec::new(), 0);
         let mut is_last = true;
-        let unread = (Bound::Excluded(self.cursor), Bound::Unbounded);
-        for (place, entry) in state.entries.range(unread) {
+        for (place, entry) in state.entries_after(self.cursor) {
             if n_bytes >= PART_BYTES {
                 is_last = false;
                 break;
@@ -101,7 +170,7 @@ impl Reader {
             }
             match table.form {
                 Form::Compact => {
-                    encode(entry, self.known, &mut update);
+                    entry.encode_since(self.known, &mut update);
                     n_bytes = update.len();
                 }
                 Form::Whole => {
@@ -112,9 +181,9 @@ impl Reader {
             }
         }
         if is_last {
-            self.known = state.revision;
-            self.cursor = (state.revision, u64::MAX);
+            self.advance_to(state.revision);
         }
+        self.follows_rounds = is_last;
         drop(state);
         if table.form == Form::Compact {
             changes.extend(self.wrap(update, is_last));
@@ -137,37 +206,8 @@ impl Reader {
             ..FeedUpdate::default()
         };
         update.extend(progress.encode_to_vec());
-        Some(AssignmentChange {
-            resource: UPDATE_RESOURCE.to_owned(),
-            object_json: update.into(),
-            ..AssignmentChange::default()
-        })
+        Some(carrying(UPDATE_RESOURCE, update.into()))
     }
-}
-
-/// Appends an entry to an encoded `FeedUpdate`.
-fn encode(entry: &Entry, known: Revision, encoded: &mut Vec<u8>) {
-    if let Content::Slice(slice) = &entry.content {
-        return slice.encode_since(known, encoded);
-    }
-    let json = entry.content.json().map(|(_, json)| json.clone());
-    let object = FeedObject {
-        namespace: entry.key.namespace.to_string(),
-        name: entry.key.name.to_string(),
-        json: json.unwrap_or_default(),
-    };
-    let mut update = FeedUpdate::default();
-    match &entry.key.resource {
-        SERVICES => update.services.push(object),
-        NODES => update.nodes.push(object),
-        _ => update.slices.push(FeedSlice {
-            namespace: object.namespace,
-            name: object.name,
-            deleted: true,
-            ..FeedSlice::default()
-        }),
-    }
-    encoded.extend(update.encode_to_vec());
 }
 
 /// A removal has no uid, because the node may have an earlier object of that name than the one that was deleted last.

@@ -4,16 +4,20 @@
 //! object that changes often moves to the end, so a slow reader skips its older states. A deleted object leaves a tombstone.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::Arc;
+use std::ops::Bound;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use kontiki_base::limits;
-use kontiki_base::resources::ENDPOINT_SLICES;
+use kontiki_base::resources::{ENDPOINT_SLICES, NODES, SERVICES};
+use kontiki_proto::node::{FeedObject, FeedSlice, FeedUpdate};
 use kontiki_state::{Event, EventKind, Key, Object, Revision, Store, TooOld};
-use parking_lot::{RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use prost::Message as _;
 
 use super::RESOURCES;
 use super::form::Form;
+use super::pass::SharedPass;
 use super::slice::Slice;
 
 /// A reader that has missed more deletions than this starts over.
@@ -26,6 +30,10 @@ pub(super) struct Table {
     store: Store,
     pub(super) form: Form,
     state: RwLock<State>,
+    /// The revision at which the last round ended, and its changes unless the table had forgotten some.
+    round: Mutex<(Revision, Option<Arc<SharedPass>>)>,
+    /// Exists only while sessions read it.
+    full_pass: Mutex<Weak<SharedPass>>,
 }
 
 #[derive(Default)]
@@ -61,6 +69,8 @@ impl Table {
             store,
             form,
             state: RwLock::default(),
+            round: Mutex::default(),
+            full_pass: Mutex::default(),
         }
     }
 
@@ -75,6 +85,37 @@ impl Table {
     /// Whether an entry has changed since the last call.
     pub(super) fn take_changed(&self) -> bool {
         std::mem::take(&mut self.state.write().has_changed)
+    }
+
+    /// Encodes the changes since the last call. Only for the compact form.
+    pub(super) fn end_round(&self, epoch: u64) {
+        let from = self.round.lock().0;
+        let state = self.read();
+        let pass = (from >= state.floor).then(|| SharedPass::round(&state, from, epoch));
+        *self.round.lock() = (state.revision, pass.map(Arc::new));
+    }
+
+    /// The changes of the last round.
+    pub(super) fn round(&self) -> Option<Arc<SharedPass>> {
+        self.round.lock().1.clone()
+    }
+
+    /// All objects at a revision from which a reader can continue. Only for the compact form.
+    pub(super) fn full_pass(&self) -> Arc<SharedPass> {
+        let mut shared = self.full_pass.lock();
+        let state = self.read();
+        let usable = shared.upgrade().filter(|pass| pass.to >= state.floor);
+        usable.unwrap_or_else(|| {
+            let pass = Arc::new(SharedPass::full(&state));
+            *shared = Arc::downgrade(&pass);
+            pass
+        })
+    }
+
+    /// Whether the store may have changed a Service after a revision.
+    pub(super) fn has_services_after(&self, revision: Revision) -> bool {
+        let events = self.store.events_since(SERVICES, revision, 1);
+        !events.is_ok_and(|events| events.is_empty())
     }
 
     /// Applies what has happened in the store.
@@ -133,6 +174,11 @@ impl Table {
 }
 
 impl State {
+    pub(super) fn entries_after(&self, place: Place) -> impl Iterator<Item = (&Place, &Entry)> {
+        self.entries
+            .range((Bound::Excluded(place), Bound::Unbounded))
+    }
+
     /// Stores an object. It keeps its place if nothing that nodes receive has changed.
     fn put(&mut self, object: &Object, form: Form) {
         let new = if form == Form::Compact && object.key.resource == ENDPOINT_SLICES {
@@ -178,6 +224,33 @@ impl State {
         self.entries.insert(place, Entry { key, content });
         self.has_changed = true;
         place
+    }
+}
+
+impl Entry {
+    /// Appends what a node at `known` lacks to an encoded `FeedUpdate`.
+    pub(super) fn encode_since(&self, known: Revision, encoded: &mut Vec<u8>) {
+        if let Content::Slice(slice) = &self.content {
+            return slice.encode_since(known, encoded);
+        }
+        let json = self.content.json().map(|(_, json)| json.clone());
+        let object = FeedObject {
+            namespace: String::from(&*self.key.namespace),
+            name: String::from(&*self.key.name),
+            json: json.unwrap_or_default(),
+        };
+        let mut update = FeedUpdate::default();
+        match &self.key.resource {
+            SERVICES => update.services.push(object),
+            NODES => update.nodes.push(object),
+            _ => update.slices.push(FeedSlice {
+                namespace: object.namespace,
+                name: object.name,
+                deleted: true,
+                ..FeedSlice::default()
+            }),
+        }
+        encoded.extend(update.encode_to_vec());
     }
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use kontiki_base::random::{Random, SeededRandom};
 use kontiki_base::resources::NETWORK_POLICIES;
-use kontiki_feed::{FeedPosition, Mirror, Tracker};
+use kontiki_feed::{COMPRESSED_RESOURCE, FeedPosition, Mirror, Tracker};
 use kontiki_proto::node::session_response::Message as ToAgent;
 use kontiki_proto::node::{Assignment, AssignmentChange};
 use kontiki_registry::AdmitAll;
@@ -78,6 +78,13 @@ impl Node {
     }
 }
 
+fn offer(position: Option<FeedPosition>, accepts_compression: bool) -> Offer {
+    Offer {
+        position,
+        accepts_compression,
+    }
+}
+
 /// A node that reads a table directly.
 struct Receiver {
     node: Node,
@@ -86,10 +93,19 @@ struct Receiver {
 }
 
 impl Receiver {
-    fn new(table: &Arc<Table>, mut node: Node) -> Self {
+    /// An agent that does not read compressed updates.
+    fn new(table: &Arc<Table>, node: Node) -> Self {
+        Self::with_compression(table, node, false)
+    }
+
+    fn with_compression(table: &Arc<Table>, mut node: Node, accepts: bool) -> Self {
+        let offer = offer(
+            node.mirror.position(),
+            accepts && table.form == Form::Compact,
+        );
         node.parts = Some(Vec::new());
         Self {
-            reader: Reader::new(Arc::clone(table), 1, node.mirror.position()),
+            reader: Reader::new(Arc::clone(table), 1, Some(offer)),
             node,
             is_in_complete: true,
         }
@@ -176,9 +192,22 @@ fn node_ends_with_what_a_fresh_one_gets_after_any_changes_and_resumes() {
         let mut receiver = Receiver::new(&tables[0], Node::default());
         for step in 0..300 {
             let replica = random.below(3) as usize;
-            match random.below(20) {
+            match random.below(28) {
                 0 => tables[replica] = new_table(),
-                1 | 2 => receiver = Receiver::new(&tables[replica], receiver.node),
+                1 | 2 => {
+                    let accepts = random.below(2) == 0;
+                    receiver = Receiver::with_compression(&tables[replica], receiver.node, accepts);
+                }
+                20..=23 if *form == Form::Compact => {
+                    for table in &tables {
+                        table.catch_up();
+                        table.end_round(1);
+                    }
+                    receiver.step();
+                }
+                24..=27 => {
+                    receiver.step();
+                }
                 3..=5 => tables[replica].catch_up(),
                 6..=10 => {
                     receiver.reader.catch_up();
@@ -197,13 +226,81 @@ fn node_ends_with_what_a_fresh_one_gets_after_any_changes_and_resumes() {
     }
 }
 
+fn put_large_services(cluster: &TestCluster, version: &str) {
+    let service = json!({"spec": {"externalName": version.repeat(PART_BYTES / 3)}});
+    for name in ["a", "b", "c"] {
+        cluster.put(SERVICES, "default", name, service.clone());
+    }
+}
+
+/// Asserts that the readers' next parts are the same memory, and returns the last change of them.
+fn read_shared(readers: &mut [Reader; 2]) -> AssignmentChange {
+    let next = |reader: &mut Reader| reader.read().unwrap().changes.pop().unwrap();
+    let [first, second] = readers.each_mut().map(next);
+    assert_eq!(first.object_json.as_ptr(), second.object_json.as_ptr());
+    first
+}
+
+#[test]
+fn first_pass_and_rounds_are_encoded_once() {
+    let cluster = TestCluster::new();
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(0));
+    let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
+    let new_reader = |()| Reader::new(Arc::clone(&table), 1, Some(offer(None, true)));
+    let mut readers = [(); 2].map(new_reader);
+    table.end_round(1);
+    assert_eq!(read_shared(&mut readers).resource, COMPRESSED_RESOURCE);
+    assert!(readers[0].read().unwrap().is_last);
+    // The second reader is ahead of the round's start.
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(1));
+    readers[1].catch_up();
+    assert!(readers[1].read().unwrap().is_last);
+    for n_ready in 2..5 {
+        cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(n_ready));
+        table.catch_up();
+        table.end_round(1);
+        assert!(read_shared(&mut readers).object_json.len() < 100);
+    }
+    table.end_round(1);
+    assert!(readers[0].read().unwrap().changes.is_empty());
+}
+
+#[test]
+fn node_catches_up_with_what_changes_while_it_reads_a_shared_pass() {
+    let cluster = TestCluster::new();
+    let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
+    let round = |version: &str| {
+        put_large_services(&cluster, version);
+        table.catch_up();
+        table.end_round(1);
+    };
+    let expected = || {
+        let mut fresh = Receiver::new(&table, Node::default());
+        fresh.finish().objects.clone()
+    };
+    round("1");
+    let _keeps_the_full_pass = Receiver::with_compression(&table, Node::default(), true);
+    cluster.delete(SERVICES, "default", "a");
+    let mut receiver = Receiver::with_compression(&table, Node::default(), true);
+    while !receiver.step() {}
+    assert_eq!(receiver.node.objects, expected());
+
+    round("2");
+    assert!(!receiver.step());
+    round("3");
+    while !receiver.step() {}
+    assert_eq!(receiver.node.objects, expected());
+}
+
 #[test]
 fn position_of_another_history_or_out_of_reach_is_not_resumed() {
     let cluster = TestCluster::new();
     let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
     let resumes = |epoch, revision| {
-        let position = Some(FeedPosition { epoch, revision });
-        let part = Reader::new(Arc::clone(&table), 1, position).read().unwrap();
+        let offer = offer(Some(FeedPosition { epoch, revision }), true);
+        let part = Reader::new(Arc::clone(&table), 1, Some(offer))
+            .read()
+            .unwrap();
         let mut tracker = Tracker::default();
         let message = Assignment {
             changes: part.changes,
@@ -272,6 +369,9 @@ async fn change_and_resume_at_another_replica_cost_single_endpoints() {
     cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(0));
     let mut node = Node::default();
     let (mut agent, _) = node.connect(&first, Form::Compact).await;
+    // Otherwise the next round could repeat the node's registration.
+    let feed = &first.replica.feed;
+    feed.tables.compact.end_round(feed.epoch);
 
     cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(1));
     let message = agent.assignment().await;
@@ -351,6 +451,29 @@ async fn changes_during_a_rest_are_merged_but_precede_a_new_pod() {
     assert_eq!(names(&agent.assignment().await), ["services/web"]);
     agent.expect(&["pods/client"]).await;
     assert!(!rounds[0].has_changed().unwrap(), "no round was needed");
+}
+
+#[tokio::test(start_paused = true)]
+async fn pod_takes_no_endpoints_ahead_of_their_round() {
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
+    let _rounds: Vec<_> = (0..2000)
+        .map(|_| dispatcher.replica.feed.rounds())
+        .collect();
+    cluster.put(SERVICES, "default", "web", json!({"spec": {}}));
+    agent.expect(&["services/web"]).await;
+
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", rollout(1));
+    let pod = json!({"spec": {"nodeName": "n1", "containers": [{"name": "c"}]}});
+    cluster.put("pods", "default", "client", pod);
+    assert_eq!(
+        names(&agent.assignment().await),
+        ["namespaces/default", "pods/client"]
+    );
+    agent
+        .expect(&["endpointslices.discovery.k8s.io/web-1"])
+        .await;
 }
 
 #[tokio::test(start_paused = true)]
