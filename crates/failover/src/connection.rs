@@ -10,11 +10,12 @@ use futures::stream::FuturesUnordered;
 use kontiki_base::limits::HANDSHAKE_TIMEOUT;
 use kontiki_proto::cluster::replica_service_client::ReplicaServiceClient;
 use kontiki_proto::cluster::{WatchReplicasRequest, WatchReplicasResponse};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
 
-use crate::ReplicaPicker;
+use crate::{COUNTS_SESSION_HEADER, ReplicaPicker, SessionActivity};
 
 /// How long an attempt runs before the next replica is tried in parallel. A paused replica accepts connections but never answers.
 const HEAD_START: Duration = Duration::from_secs(2);
@@ -31,6 +32,8 @@ pub struct Connection {
     /// `host:port` of the replica.
     pub endpoint: String,
     pub channel: Channel,
+    /// A client that opens a session on the channel must record its messages here, because they replace the keep-alives.
+    pub activity: SessionActivity,
     /// The replica's latest list and the stream of further ones; `None` if it did not answer `WatchReplicas`.
     watch: Option<(WatchReplicasResponse, Streaming<WatchReplicasResponse>)>,
 }
@@ -120,8 +123,9 @@ impl ReplicaPicker {
     /// Checks that the replica behind a channel is serving, and fetches the members from it. The caller must apply a time-out.
     pub async fn verify(&self, endpoint: &str, channel: Channel) -> Result<Connection, Failure> {
         let mut request = Request::new(WatchReplicasRequest {});
+        let metadata = request.metadata_mut();
+        metadata.insert(COUNTS_SESSION_HEADER, MetadataValue::from_static("true"));
         if let Some(value) = &self.authorization {
-            let metadata = request.metadata_mut();
             metadata.insert("authorization", value.clone());
         }
         let mut client = ReplicaServiceClient::new(channel.clone());
@@ -137,6 +141,7 @@ impl ReplicaPicker {
         Ok(Connection {
             endpoint: endpoint.to_owned(),
             channel,
+            activity: SessionActivity::default(),
             watch,
         })
     }
@@ -146,17 +151,21 @@ impl ReplicaPicker {
         let Some((list, lists)) = &mut connection.watch else {
             return std::future::pending().await;
         };
-        let mut n_messages = 0_u32;
+        let (mut n_messages, mut heard) = (0_u32, Instant::now());
         let failure = loop {
             let n_doublings = self.n_silent.load(Ordering::Relaxed).min(MAX_DOUBLINGS);
             let interval = Duration::from_millis(list.interval_ms.into());
             let limit = interval + SILENCE_GRACE * (1 << n_doublings);
-            match timeout(limit, self.next_list(lists)).await {
-                Ok(Ok(next)) => *list = next,
+            match timeout_at(heard + limit, self.next_list(lists)).await {
+                Ok(Ok(next)) => (*list, heard) = (next, Instant::now()),
                 Ok(Err(failure)) => break failure,
                 Err(_) => {
-                    self.n_silent.store(n_doublings + 1, Ordering::Relaxed);
-                    break timed_out(limit);
+                    let last_message = connection.activity.last_message(heard);
+                    if last_message == heard {
+                        self.n_silent.store(n_doublings + 1, Ordering::Relaxed);
+                        break timed_out(limit);
+                    }
+                    heard = last_message;
                 }
             }
             n_messages = n_messages.saturating_add(1);

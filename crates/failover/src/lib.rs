@@ -6,11 +6,13 @@
 //!
 //! Not here: TLS and the settings of connections, which each caller supplies as a function that dials one endpoint.
 
+mod activity;
 mod connection;
 mod members;
 mod picker;
 #[cfg(test)]
 mod tests;
 
+pub use activity::{COUNTS_SESSION_HEADER, SessionActivity};
 pub use connection::{Connection, Failure, NoReplica, root_cause};
 pub use picker::ReplicaPicker;

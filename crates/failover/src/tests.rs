@@ -1,5 +1,7 @@
 //! Tests of the picker against fake replicas on loopback that only implement `WatchReplicas`.
 
+use std::time::Duration;
+
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use kontiki_base::task::{TaskKind, spawn};
@@ -146,6 +148,23 @@ async fn disconnects_from_a_silent_replica() {
     let mut connection = connect(&picker).await.unwrap();
     let failure = picker.follow(&mut connection).await;
     assert!(matches!(failure, Failure::Unreachable(_)), "{failure}");
+}
+
+#[tokio::test]
+async fn messages_of_a_session_count_as_keep_alives() {
+    let replica = Replica::start().await;
+    replica.serve(0, &[&replica]);
+    let picker = ReplicaPicker::new(vec![replica.endpoint.clone()]);
+    let mut connection = connect(&picker).await.unwrap();
+    let activity = connection.activity.clone();
+    tokio::time::pause();
+    let mut following = std::pin::pin!(picker.follow(&mut connection));
+    for _ in 0..60 {
+        let second = tokio::time::timeout(Duration::from_secs(1), &mut following);
+        assert!(second.await.is_err());
+        activity.record_message();
+    }
+    assert!(matches!(following.await, Failure::Unreachable(_)));
 }
 
 #[tokio::test]

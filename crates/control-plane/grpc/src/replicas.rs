@@ -1,4 +1,6 @@
 //! `kontiki.cluster.v1.ReplicaService`: streams the list of replicas to clients, which also use it as a heartbeat.
+//!
+//! A message of an agent's session proves as much, so the list is not repeated to an agent that counts those.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +11,11 @@ use axum::middleware::{Next, from_fn_with_state};
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use kontiki_consensus::Contact;
+use kontiki_failover::{COUNTS_SESSION_HEADER, SessionActivity};
 use kontiki_proto::cluster::replica_service_server::{ReplicaService, ReplicaServiceServer};
 use kontiki_proto::cluster::{WatchReplicasRequest, WatchReplicasResponse};
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tonic::{Request, Response, Status};
 
 use crate::guard::MAX_OPEN_MESSAGE_BYTES;
@@ -20,7 +23,13 @@ use crate::guard::MAX_OPEN_MESSAGE_BYTES;
 /// The time between two messages of a stream while nothing changes.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// Messages per second, over all streams, above which the interval is stretched.
-const MESSAGES_PER_SECOND: u32 = 2500;
+const MESSAGES_PER_SECOND: usize = 2500;
+/// How long a replica expects to be busy with new sessions after the list has changed or a client has connected. Meanwhile it
+/// announces a longer interval than it aims for: clients that left because it is late would overload the other replicas in turn.
+const SURGE_TIME: Duration = Duration::from_secs(30);
+/// The announced interval is a second longer for so many streams. A lost replica has had about as many clients as this one.
+const STREAMS_PER_SECOND_OF_SLACK: usize = 125;
+const MAX_SLACK: Duration = Duration::from_secs(12);
 /// Services whose clients should go to another replica if this one does not serve.
 const NEED_A_LEADER: [&str; 3] = [
     "/kontiki.cluster.v1.ReplicaService/",
@@ -41,9 +50,17 @@ pub fn service(list: watch::Receiver<WatchReplicasResponse>) -> ReplicaServiceSe
         .max_decoding_message_size(MAX_OPEN_MESSAGE_BYTES)
 }
 
+/// In whole seconds, so that a few more clients do not change what all are told.
 fn interval(n_streams: usize) -> Duration {
-    let n_streams = u32::try_from(n_streams).unwrap_or(u32::MAX);
-    INTERVAL.max(Duration::from_secs(1) * n_streams / MESSAGES_PER_SECOND)
+    INTERVAL.max(Duration::from_secs(
+        (n_streams / MESSAGES_PER_SECOND) as u64,
+    ))
+}
+
+fn slack(n_streams: usize) -> Duration {
+    MAX_SLACK.min(Duration::from_secs(
+        (n_streams / STREAMS_PER_SECOND_OF_SLACK) as u64,
+    ))
 }
 
 #[tonic::async_trait]
@@ -52,21 +69,76 @@ impl ReplicaService for Service {
 
     async fn watch_replicas(
         &self,
-        _: Request<WatchReplicasRequest>,
+        request: Request<WatchReplicasRequest>,
     ) -> Result<Response<Self::WatchReplicasStream>, Status> {
-        let start = (self.list.clone(), Arc::clone(&self.streams), Duration::ZERO);
-        let lists = futures::stream::unfold(start, |(mut list, streams, wait)| async move {
-            if let Ok(Err(_)) = timeout(wait, list.changed()).await {
-                return None;
-            }
-            let wait = interval(Arc::strong_count(&streams));
-            let message = WatchReplicasResponse {
-                interval_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
-                ..list.borrow_and_update().clone()
-            };
-            Some((Ok(message), (list, streams, wait)))
+        let counts_session = request.metadata().contains_key(COUNTS_SESSION_HEADER);
+        let activity = request.extensions().get::<SessionActivity>();
+        let subscriber = Subscriber {
+            list: self.list.clone(),
+            streams: Arc::clone(&self.streams),
+            activity: activity
+                .filter(|_| counts_session)
+                .cloned()
+                .unwrap_or_default(),
+            changed: Instant::now(),
+            announced: None,
+        };
+        let lists = futures::stream::unfold(subscriber, |mut subscriber| async move {
+            subscriber.wait().await?;
+            Some((Ok(subscriber.message()), subscriber))
         });
         Ok(Response::new(lists.boxed()))
+    }
+}
+
+/// The state of one client's stream.
+struct Subscriber {
+    list: watch::Receiver<WatchReplicasResponse>,
+    streams: Arc<()>,
+    activity: SessionActivity,
+    /// When the list last changed, or the stream began.
+    changed: Instant,
+    /// The interval in the last message.
+    announced: Option<Duration>,
+}
+
+impl Subscriber {
+    /// Waits until a message is due. Returns `None` if there will be no further list.
+    async fn wait(&mut self) -> Option<()> {
+        let Some(announced) = self.announced else {
+            return Some(());
+        };
+        let pause = interval(Arc::strong_count(&self.streams)).min(announced);
+        let mut sent = Instant::now();
+        loop {
+            if let Ok(changed) = timeout_at(sent + pause, self.list.changed()).await {
+                self.changed = Instant::now();
+                return changed.ok();
+            }
+            let last_message = self.activity.last_message(sent);
+            if last_message == sent || self.interval_to_announce() != announced {
+                return Some(());
+            }
+            sent = last_message;
+        }
+    }
+
+    fn interval_to_announce(&self) -> Duration {
+        let n_streams = Arc::strong_count(&self.streams);
+        if self.changed.elapsed() < SURGE_TIME {
+            interval(n_streams) + slack(n_streams)
+        } else {
+            interval(n_streams)
+        }
+    }
+
+    fn message(&mut self) -> WatchReplicasResponse {
+        let interval = self.interval_to_announce();
+        self.announced = Some(interval);
+        WatchReplicasResponse {
+            interval_ms: u32::try_from(interval.as_millis()).unwrap_or(u32::MAX),
+            ..self.list.borrow_and_update().clone()
+        }
     }
 }
 
@@ -94,7 +166,64 @@ async fn check_contact(
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::timeout;
+
     use super::*;
+
+    type Lists = <Service as ReplicaService>::WatchReplicasStream;
+
+    fn start() -> (watch::Sender<WatchReplicasResponse>, Service) {
+        let (sender, list) = watch::channel(WatchReplicasResponse::default());
+        let streams = Arc::default();
+        (sender, Service { list, streams })
+    }
+
+    async fn subscribe(service: &Service, activity: &SessionActivity, counts: bool) -> Lists {
+        let mut request = Request::new(WatchReplicasRequest {});
+        request.extensions_mut().insert(activity.clone());
+        if counts {
+            let value = "true".parse().unwrap();
+            request.metadata_mut().insert(COUNTS_SESSION_HEADER, value);
+        }
+        service.watch_replicas(request).await.unwrap().into_inner()
+    }
+
+    /// The intervals in the lists that arrive while the session sends a message every second.
+    async fn during_session(lists: &mut Lists, activity: &SessionActivity) -> Vec<Duration> {
+        let (end, mut intervals) = (Instant::now() + 2 * SURGE_TIME, Vec::new());
+        while Instant::now() < end {
+            if let Ok(list) = timeout(Duration::from_secs(1), lists.next()).await {
+                let interval_ms = list.unwrap().unwrap().interval_ms;
+                intervals.push(Duration::from_millis(interval_ms.into()));
+            }
+            activity.record_message();
+        }
+        intervals
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn session_replaces_keep_alives_only_for_clients_that_count_it() {
+        let ((_sender, service), activity) = (start(), SessionActivity::default());
+        let mut older = subscribe(&service, &activity, false).await;
+        assert!(during_session(&mut older, &activity).await.len() > 20);
+        let mut lists = subscribe(&service, &activity, true).await;
+        assert_eq!(during_session(&mut lists, &activity).await, [INTERVAL]);
+        let after_session = timeout(2 * INTERVAL, lists.next()).await;
+        assert!(after_session.is_ok_and(|list| list.is_some()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn replica_with_many_clients_announces_slack_after_a_change() {
+        let ((sender, service), activity) = (start(), SessionActivity::default());
+        let _others = vec![Arc::clone(&service.streams); 2000];
+        let mut lists = subscribe(&service, &activity, true).await;
+        for _ in 0..2 {
+            let intervals = during_session(&mut lists, &activity).await;
+            assert_eq!(intervals, [INTERVAL + MAX_SLACK, INTERVAL]);
+            sender.send_modify(|list| list.generation += 1);
+        }
+        assert_eq!(slack(100), Duration::ZERO);
+    }
 
     #[test]
     fn the_interval_is_stretched_for_many_clients() {

@@ -20,6 +20,7 @@ use std::time::Duration;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_failover::SessionActivity;
 use kontiki_feed::Mirror;
 use kontiki_proto::node::session_response;
 use tokio::sync::{Notify, watch};
@@ -61,10 +62,11 @@ pub async fn fetch_cluster_id(
         let attempt = async {
             let health = status.initial_health().await;
             let server = Server::connect(config).await?;
-            let channel = server.channel.clone();
+            let (channel, activity) = (server.channel.clone(), server.activity.clone());
             let welcome = async {
                 let mut link =
-                    Link::open(config, channel, status, &health, Vec::new(), None).await?;
+                    Link::open(config, channel, activity, status, &health, Vec::new(), None)
+                        .await?;
                 let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
                 welcome.unwrap_or(Err(SessionEnd::TimedOut))
             };
@@ -109,7 +111,8 @@ pub async fn run(
             Ok(server) => {
                 let (endpoint, channel) = (server.endpoint.clone(), server.channel.clone());
                 // Pinned here, because `while_serving` would hold the future twice.
-                let session = std::pin::pin!(runner.session(&endpoint, channel));
+                let session =
+                    std::pin::pin!(runner.session(&endpoint, channel, server.activity.clone()));
                 match server.while_serving(config, session).await {
                     Err(SessionEnd::Fatal(error)) => return Err(error),
                     Err(end) => tracing::warn!(server = endpoint, "session ended: {end}"),
@@ -157,11 +160,25 @@ fn heartbeat_period(period_ms: u32) -> Duration {
 }
 
 impl SessionRunner<'_> {
-    async fn session(&mut self, server: &str, channel: Channel) -> Result<Infallible, SessionEnd> {
+    async fn session(
+        &mut self,
+        server: &str,
+        channel: Channel,
+        activity: SessionActivity,
+    ) -> Result<Infallible, SessionEnd> {
         let health = self.deps.status.initial_health().await;
         let running = self.pods.running_uids();
         let (status, position) = (&self.deps.status, self.feed.position());
-        let mut link = Link::open(self.config, channel, status, &health, running, position).await?;
+        let mut link = Link::open(
+            self.config,
+            channel,
+            activity,
+            status,
+            &health,
+            running,
+            position,
+        )
+        .await?;
         let welcome = tokio::time::timeout(WELCOME_TIMEOUT, link.welcome()).await;
         let welcome = welcome.unwrap_or(Err(SessionEnd::TimedOut))?;
         let deps = &self.deps;

@@ -13,7 +13,7 @@ use kontiki_base::limits::RPC_MESSAGE_BYTES;
 use kontiki_base::random::{Random as _, SystemRandom};
 use kontiki_base::resources::PODS;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_failover::ReplicaPicker;
+use kontiki_failover::{ReplicaPicker, SessionActivity};
 use kontiki_feed::{Tracker, UPDATE_RESOURCE};
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::session_request::Message as Request;
@@ -45,6 +45,8 @@ pub struct Node {
     /// Lets the next session resume the feed.
     tracker: Tracker,
     backoff: Backoff,
+    /// Of the current connection.
+    activity: SessionActivity,
     /// Fires when the node has all its data for the first time.
     first_sync: Option<oneshot::Sender<()>>,
     /// Present while the current session has all its data.
@@ -81,6 +83,7 @@ impl Node {
             link,
             tracker: Tracker::default(),
             backoff: RECONNECT,
+            activity: SessionActivity::default(),
             first_sync: Some(first_sync),
             synced: None,
         }
@@ -114,6 +117,7 @@ impl Node {
         };
         let mut connection = Box::pin(picker.connect(dial)).await?;
         let (server, channel) = (connection.endpoint.clone(), connection.channel.clone());
+        self.activity = connection.activity.clone();
         let ended = tokio::select! {
             biased;
             ended = self.serve(&server, channel) => ended,
@@ -163,6 +167,7 @@ impl Node {
         };
         let opened = timeout(WELCOME_TIMEOUT, opening).await;
         let (mut incoming, mut period_ms) = opened.context("timed out waiting for a Welcome")??;
+        self.activity.record_message();
         self.backoff.reset();
         // Nodes that connect together must not send their heartbeats together.
         let offset = Duration::from_millis(SystemRandom.below(period_ms.into()));
@@ -178,6 +183,7 @@ impl Node {
                     continue;
                 }
             };
+            self.activity.record_message();
             match message.message {
                 Some(Response::Assignment(assignment)) => {
                     self.assigned(&mut session, &assignment).await?;

@@ -11,6 +11,7 @@ use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use kontiki_failover::SessionActivity;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The sizes of writes that are coalesced. h2 combines smaller frames itself, and larger ones are worth a record of their own.
@@ -22,6 +23,8 @@ pub struct CoalescingWriter<IO> {
     io: IO,
     /// HTTP/1 has one response at a time, so its writes pass through.
     is_http2: bool,
+    /// So do those to a single agent, whose session combines its messages itself.
+    activity: SessionActivity,
     buffer: Vec<u8>,
     /// How much of the buffer has been written to `io`.
     written: usize,
@@ -30,10 +33,11 @@ pub struct CoalescingWriter<IO> {
 }
 
 impl<IO> CoalescingWriter<IO> {
-    pub fn new(io: IO, is_http2: bool) -> Self {
+    pub fn new(io: IO, is_http2: bool, activity: SessionActivity) -> Self {
         Self {
             io,
             is_http2,
+            activity,
             buffer: Vec::new(),
             written: 0,
             has_new_data: false,
@@ -91,7 +95,9 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for CoalescingWriter<IO> {
             ready!(self.poll_write_buffer(cx))?;
         }
         let n_bytes: usize = bufs.iter().map(|buf| buf.len()).sum();
-        let should_coalesce = self.is_http2 && COALESCED_SIZES.contains(&n_bytes);
+        let should_coalesce = self.is_http2
+            && COALESCED_SIZES.contains(&n_bytes)
+            && !self.activity.is_single_session();
         // A write may only bypass the buffer if that does not reorder data.
         if self.buffer.is_empty() && !should_coalesce {
             return Pin::new(&mut self.io).poll_write_vectored(cx, bufs);
@@ -186,7 +192,7 @@ mod tests {
         let wakes = Arc::new(WakeCounter::default());
         let waker = Waker::from(wakes.clone());
         let mut cx = Context::from_waker(&waker);
-        let mut io = CoalescingWriter::new(Writes::default(), true);
+        let mut io = CoalescingWriter::new(Writes::default(), true, SessionActivity::default());
         send(&mut io, &mut cx, &[1000, 2000, 100]);
         assert!(io.io.0.is_empty() && wakes.0.load(Ordering::SeqCst) > 0);
         assert!(Pin::new(&mut io).poll_flush(&mut cx).is_ready());
@@ -209,9 +215,22 @@ mod tests {
     }
 
     #[test]
+    fn writes_to_a_single_agent_are_not_buffered() {
+        let mut cx = Context::from_waker(Waker::noop());
+        let activity = SessionActivity::default();
+        let mut io = CoalescingWriter::new(Writes::default(), true, activity.clone());
+        for expected in [&[1000, 1000][..], &[2000]] {
+            activity.record_session();
+            send(&mut io, &mut cx, &[1000, 1000]);
+            assert!(Pin::new(&mut io).poll_flush(&mut cx).is_ready());
+            assert_eq!(std::mem::take(&mut io.io.0), expected);
+        }
+    }
+
+    #[test]
     fn http1_writes_are_not_buffered() {
         let mut cx = Context::from_waker(Waker::noop());
-        let mut io = CoalescingWriter::new(Writes::default(), false);
+        let mut io = CoalescingWriter::new(Writes::default(), false, SessionActivity::default());
         send(&mut io, &mut cx, &[1000, 1000]);
         assert_eq!(io.into_inner().0, [1000, 1000]);
     }

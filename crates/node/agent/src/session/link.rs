@@ -7,7 +7,7 @@ use kontiki_base::limits::{
     CONNECTION_WINDOW_BYTES, RPC_MESSAGE_BYTES, STREAM_WINDOW_BYTES, TUNNEL_FRAME_BYTES,
 };
 use kontiki_base::random::Random;
-use kontiki_failover::{Connection, root_cause};
+use kontiki_failover::{Connection, SessionActivity, root_cause};
 use kontiki_feed::FeedPosition;
 use kontiki_proto::node::node_service_client::NodeServiceClient;
 use kontiki_proto::node::{
@@ -59,6 +59,7 @@ pub struct Link {
     client: NodeServiceClient<Channel>,
     outgoing: mpsc::Sender<SessionRequest>,
     incoming: Streaming<SessionResponse>,
+    activity: SessionActivity,
     n_heartbeats: u64,
 }
 
@@ -67,6 +68,7 @@ impl Link {
     pub async fn open(
         config: &AgentConfig,
         channel: Channel,
+        activity: SessionActivity,
         status: &StatusReporter,
         health: &Health,
         running_pod_uids: Vec<String>,
@@ -98,6 +100,7 @@ impl Link {
             client,
             outgoing,
             incoming,
+            activity,
             n_heartbeats: 0,
         })
     }
@@ -116,7 +119,9 @@ impl Link {
 
     pub async fn next(&mut self) -> Result<session_response::Message, SessionEnd> {
         loop {
-            match self.incoming.message().await.map_err(broken)? {
+            let response = self.incoming.message().await.map_err(broken)?;
+            self.activity.record_message();
+            match response {
                 Some(SessionResponse {
                     message: Some(message),
                 }) => return Ok(message),
@@ -188,6 +193,7 @@ pub struct Server {
     /// Its `host:port`.
     pub endpoint: String,
     pub channel: Channel,
+    pub activity: SessionActivity,
     /// `None` for hollow nodes: a stream of replica lists for each would double the streams on their shared connections.
     followed: Option<Box<Connection>>,
     _slot: Option<SessionSlot>,
@@ -203,6 +209,7 @@ impl Server {
             return Ok(Self {
                 endpoint: first,
                 channel,
+                activity: SessionActivity::default(),
                 followed: None,
                 _slot: Some(slot),
             });
@@ -218,6 +225,7 @@ impl Server {
         Ok(Self {
             endpoint: connection.endpoint.clone(),
             channel: connection.channel.clone(),
+            activity: connection.activity.clone(),
             followed: Some(Box::new(connection)),
             _slot: None,
         })
