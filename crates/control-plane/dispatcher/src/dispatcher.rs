@@ -7,9 +7,7 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
 use kontiki_apiserver::{ApiServer, NodeLiveness};
-use kontiki_base::limits;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_proto::node::node_service_server::NodeServiceServer;
 use kontiki_proto::node::{SessionRequest, SessionResponse};
 use kontiki_registry::{Admission, AdmitAll};
 use kontiki_replication::{Peers, ReplicatedStore};
@@ -17,7 +15,7 @@ use tonic::Status;
 
 use crate::identity::Caller;
 use crate::replica::{Options, ReplicaState};
-use crate::service::NodeServiceHandler;
+use crate::service::{NodeRoutes, NodeServiceHandler};
 use crate::session::Incoming;
 use crate::tunnel::forward;
 use crate::{heartbeats, session};
@@ -41,11 +39,9 @@ impl Dispatcher {
     }
 
     /// The gRPC service for the API port. Requests need a `PeerCert` extension. `api` issues tokens and admits writes.
-    pub fn service(&self, api: ApiServer) -> NodeServiceServer<NodeServiceHandler> {
+    pub fn service(&self, api: ApiServer) -> NodeRoutes {
         let dispatcher = self.clone();
-        NodeServiceServer::new(NodeServiceHandler { dispatcher, api })
-            .max_decoding_message_size(limits::RPC_MESSAGE_BYTES)
-            .max_encoding_message_size(limits::RPC_MESSAGE_BYTES)
+        NodeServiceHandler { dispatcher, api }.into_routes()
     }
 
     /// Serves the session of an already authenticated node, without admission plugins. For simulations and tests.

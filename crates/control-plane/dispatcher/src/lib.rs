@@ -26,4 +26,4 @@ mod tests;
 
 pub use dispatcher::{Dispatcher, SessionResponses};
 pub use replica::Options;
-pub use service::NodeServiceHandler;
+pub use service::{NodeRoutes, NodeServiceHandler};

@@ -10,6 +10,7 @@
 //! give a node back a pod that was deleted meanwhile.
 
 mod assigner;
+pub(crate) mod body;
 pub(crate) mod machine;
 pub(crate) mod queue;
 pub(crate) mod responses;
@@ -17,6 +18,7 @@ pub(crate) mod table;
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -189,9 +191,10 @@ impl Session {
         drained: &Notify,
     ) -> Result<(), Status> {
         let mut stopping = self.replica.stopping.subscribe();
-        let mut last_message = Instant::now();
+        // These outlive the loop's turns, because registering them takes locks that all sessions share.
+        let mut stopped = pin!(async { drop(stopping.wait_for(|stopping| *stopping).await) });
+        let mut silence = pin!(sleep(self.silence_limit()));
         loop {
-            let silence_limit = Duration::from_millis(u64::from(self.period_ms)) * SILENT_PERIODS;
             let is_behind = !self.unsent.is_empty() || self.assigner.has_more();
             // Shutdown comes first, then the agent's messages: a buffered heartbeat must not count as silence, however late this
             // task is polled. An agent that floods the session only delays its own assignments.
@@ -200,15 +203,15 @@ impl Session {
                 _ = &mut registration.replaced => {
                     return Err(Status::aborted("another session of this node took over"));
                 }
-                _ = stopping.wait_for(|stopping| *stopping) => {
+                () = &mut stopped => {
                     let reason = "this replica is stopping".to_owned();
                     return self.send(Response::Redirect(Redirect { reason }));
                 }
                 () = self.outgoing.closed() => return Ok(()),
                 message = incoming.next() => match message {
                     Some(request) => {
-                        last_message = Instant::now();
                         self.handle_request(request?.message)?;
+                        silence.as_mut().reset(Instant::now() + self.silence_limit());
                     }
                     None => return Ok(()),
                 },
@@ -224,11 +227,15 @@ impl Session {
                 () = sleep_until(self.last_progress + STALL_TIMEOUT), if is_behind => {
                     return Err(Status::resource_exhausted("the agent does not read its messages"));
                 }
-                () = sleep_until(last_message + silence_limit) => {
+                () = &mut silence => {
                     return Err(Status::deadline_exceeded("no heartbeat from the agent"));
                 }
             }
         }
+    }
+
+    fn silence_limit(&self) -> Duration {
+        Duration::from_millis(u64::from(self.period_ms)) * SILENT_PERIODS
     }
 
     fn handle_request(&mut self, message: Option<Request>) -> Result<(), Status> {
