@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use kontiki_base::resources::PODS;
+use kontiki_base::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -221,10 +221,10 @@ impl Object {
 
     /// The object as a `T`, without managed fields. It is decoded on first use and shared.
     pub fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Result<Arc<T>, Error> {
-        let class = if self.key.resource == PODS {
-            Class::DecodedPod
-        } else {
-            self.class()
+        let class = match &self.key.resource {
+            PODS => Class::DecodedPod,
+            DEPLOYMENTS | REPLICA_SETS => Class::DecodedWorkload,
+            _ => self.class(),
         };
         self.cached(class, |object| {
             serde_json::from_slice(&object.json_without_managed_fields()).map_err(|error| Error {

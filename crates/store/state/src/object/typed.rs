@@ -15,6 +15,9 @@ const MAX_CACHED: usize = 1 << 14;
 /// The maximum number of decoded pods, which take 13 KB or more each. It leaves room for a DaemonSet on 5,000 nodes, whose pods
 /// are all read in each reconcile.
 const MAX_DECODED_PODS: usize = 6 << 10;
+/// The maximum number of values decoded from Deployments and ReplicaSets, which are as large as pods, and are only read again
+/// while they change.
+const MAX_DECODED_WORKLOADS: usize = 2 << 10;
 
 /// Decides which limit a value counts towards.
 #[derive(Clone, Copy)]
@@ -22,6 +25,7 @@ pub(super) enum Class {
     ClusterScoped,
     Namespaced,
     DecodedPod,
+    DecodedWorkload,
 }
 
 /// Typed values of one revision of one object.
@@ -33,6 +37,7 @@ type Queue = Mutex<VecDeque<Weak<TypedValues>>>;
 
 static CACHED: Queue = Mutex::new(VecDeque::new());
 static DECODED_PODS: Queue = Mutex::new(VecDeque::new());
+static DECODED_WORKLOADS: Queue = Mutex::new(VecDeque::new());
 
 impl TypedValues {
     pub(super) fn find<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
@@ -54,6 +59,7 @@ impl TypedValues {
         drop(values);
         match class {
             Class::DecodedPod => self.track(&DECODED_PODS, MAX_DECODED_PODS),
+            Class::DecodedWorkload => self.track(&DECODED_WORKLOADS, MAX_DECODED_WORKLOADS),
             Class::Namespaced if is_first => self.track(&CACHED, MAX_CACHED),
             Class::Namespaced | Class::ClusterScoped => {}
         }
