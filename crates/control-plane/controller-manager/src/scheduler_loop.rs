@@ -14,7 +14,7 @@ use kontiki_base::backoff::Backoff;
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::random::Random;
-use kontiki_base::resources::ResourceId;
+use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_controllers::EventRecord;
 use kontiki_registry::{Actor, Component};
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
@@ -104,7 +104,8 @@ pub async fn run<B: ReplicatedStore + Clone>(
 ) -> Ended {
     let resources = WATCHED_RESOURCES.map(ResourceId::clone);
     let feed = Feed::start(backend.store(), &resources);
-    let scheduler = Scheduler::new(options.profiles.clone());
+    let mut scheduler = Scheduler::new(options.profiles.clone());
+    scheduler.reserve(backend.store().snapshot().count(PODS));
     let mut this = Loop {
         backend,
         options,

@@ -79,6 +79,11 @@ pub struct CounterLookups {
 }
 
 impl Cache {
+    /// Makes room for this many more placed pods.
+    pub fn reserve(&mut self, n_pods: usize) {
+        self.placed.reserve(n_pods);
+    }
+
     /// The name of the node that a pod is placed on.
     pub fn node_of(&self, uid: &str) -> Option<&str> {
         self.placed.get(uid).map(|placed| &*placed.node)

@@ -72,6 +72,11 @@ impl Scheduler {
         }
     }
 
+    /// Makes room for the pods of the initial load. Growing step by step would read each pod's uid again.
+    pub fn reserve(&mut self, n_pods: usize) {
+        self.cache.reserve(n_pods);
+    }
+
     /// The profile that the pod's `schedulerName` selects, if it exists.
     pub(crate) fn profile(&self, pod: &PodInfo) -> Option<&Arc<Profile>> {
         let name = pod.scheduler_name.as_deref();

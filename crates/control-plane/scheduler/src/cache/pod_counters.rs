@@ -12,6 +12,7 @@ use crate::cache::selector_index::{Anchor, AnchorIndex};
 use crate::cache::sparse_counts::SparseCounts;
 use crate::cache::topology_column::TopologyColumn;
 use crate::cache::topology_counts::TopologyCounts;
+use crate::pod_info::interner::RECENT_GROUPS;
 use crate::pod_info::label_group::LabelGroup;
 use crate::pod_info::selector::{Labels, Selector};
 use crate::pod_info::{AffinityTerm, PodInfo, PodSet};
@@ -147,7 +148,13 @@ impl PodCounters {
     }
 
     fn group(&mut self, group: &Arc<LabelGroup>) -> &mut GroupCounts {
-        let id = self.group_ids.get(group).copied().unwrap_or_else(|| {
+        // During the initial load, a pod's group is usually among the last ones, which saves hashing its labels.
+        let mut last = self.groups.iter().enumerate().rev().take(RECENT_GROUPS);
+        let recent = last.find(|(_, it)| Arc::ptr_eq(&it.group, group));
+        let known = recent
+            .map(|(id, _)| id as u32)
+            .or_else(|| self.group_ids.get(group).copied());
+        let id = known.unwrap_or_else(|| {
             self.push_group(GroupCounts {
                 group: Arc::clone(group),
                 all: SparseCounts::default(),

@@ -1,6 +1,6 @@
 //! Builds `PodInfo`s that share their labels and constraints. Of the pods with one digest, only the first is decoded.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::Hash;
 use std::sync::{Arc, OnceLock};
 
@@ -16,6 +16,8 @@ use crate::pod_info::source::{PodHeader, PodSource};
 const MAX_DIGESTS: usize = 1 << 16;
 /// A pool drops its unused values once it has grown to twice its used size plus this many.
 const GC_THRESHOLD: usize = 1024;
+/// So many groups are compared before any is hashed. The pods of one owner arrive together, and form one group for each zone.
+pub const RECENT_GROUPS: usize = 4;
 
 /// One shared copy of each distinct value.
 #[derive(Debug)]
@@ -52,6 +54,8 @@ impl<T: Eq + Hash> Pool<T> {
 #[derive(Debug, Default)]
 pub struct PodInterner {
     groups: Pool<LabelGroup>,
+    /// The latest groups of stored pods, newest first.
+    recent_groups: VecDeque<Arc<LabelGroup>>,
     constraints: Pool<PodConstraints>,
     by_digest: HashMap<Box<str>, Arc<PodConstraints>>,
     /// Like `by_digest`, for constraints that use the values of the pod's own labels.
@@ -84,10 +88,7 @@ impl PodInterner {
         header: &PodHeader<'_>,
         source: Box<dyn PodSource>,
     ) -> Option<Arc<PodInfo>> {
-        let group = self.groups.intern(LabelGroup {
-            namespace: Arc::clone(header.namespace),
-            labels: header.labels.into(),
-        });
+        let group = self.group(header);
         let known = header.digest.and_then(|digest| self.find(digest, &group));
         let (constraints, claims, disks) = match known {
             Some(constraints) => (constraints, Box::default(), Box::default()),
@@ -113,6 +114,22 @@ impl PodInterner {
             start_ms: OnceLock::new(),
             source,
         }))
+    }
+
+    fn group(&mut self, header: &PodHeader<'_>) -> Arc<LabelGroup> {
+        let is_same = |group: &&Arc<LabelGroup>| {
+            group.namespace == *header.namespace && *group.labels == *header.labels
+        };
+        if let Some(group) = self.recent_groups.iter().find(is_same) {
+            return Arc::clone(group);
+        }
+        let group = self.groups.intern(LabelGroup {
+            namespace: Arc::clone(header.namespace),
+            labels: header.labels.into(),
+        });
+        self.recent_groups.truncate(RECENT_GROUPS - 1);
+        self.recent_groups.push_front(Arc::clone(&group));
+        group
     }
 
     fn find(&self, digest: &str, group: &Arc<LabelGroup>) -> Option<Arc<PodConstraints>> {

@@ -2,20 +2,19 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
-use k8s_openapi::api::core::v1::{
-    Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
-};
+use k8s_openapi::api::core::v1::{Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::resource::v1::{DeviceClass, DeviceTaintRule, ResourceClaim, ResourceSlice};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_base::resources::{self, ResourceId};
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::cache::workloads::Owner;
 use crate::framework::ClusterEvent;
 use crate::framework::equivalence::EquivalenceCache;
+use crate::pod_info::selector::Labels;
 use crate::scheduler::Scheduler;
 
 /// The resources that the scheduler watches, in the order of the initial load. Pods come last because they refer to the rest.
@@ -50,6 +49,23 @@ pub trait Object {
     fn uid(&self) -> &str;
     /// Decodes the object. `None` if it is not a valid `T`.
     fn typed<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Option<Arc<T>>;
+}
+
+/// The selector of a Service or a controller. The rest is not decoded: there may be one of them for every few pods.
+#[derive(Deserialize)]
+struct Selecting<T> {
+    spec: Option<SelectingSpec<T>>,
+}
+
+#[derive(Deserialize)]
+struct SelectingSpec<T> {
+    selector: Option<T>,
+}
+
+impl<T> Selecting<T> {
+    fn selector(&self) -> Option<&T> {
+        self.spec.as_ref()?.selector.as_ref()
+    }
 }
 
 /// Decodes an object. The inner `None` means that it was deleted, and the outer one that decoding failed.
@@ -89,13 +105,13 @@ impl Scheduler {
                 }
             }
             resources::SERVICES => {
-                let service = typed::<Service>(object, exists)?;
-                let selector = service.and_then(|it| it.spec.as_ref()?.selector.clone());
+                let service = typed::<Selecting<Labels>>(object, exists)?;
+                let selector = service.and_then(|it| it.selector().cloned());
                 self.service_changed(namespace, name, selector);
             }
             resources::REPLICATION_CONTROLLERS => {
-                let owner = typed::<ReplicationController>(object, exists)?;
-                let labels = owner.and_then(|it| it.spec.as_ref()?.selector.clone());
+                let owner = typed::<Selecting<Labels>>(object, exists)?;
+                let labels = owner.and_then(|it| it.selector().cloned());
                 let selector = labels.map(|labels| LabelSelector {
                     match_labels: Some(labels),
                     match_expressions: None,
@@ -104,13 +120,13 @@ impl Scheduler {
                 self.owner_changed(owner, namespace, name, selector.as_ref());
             }
             resources::REPLICA_SETS => {
-                let owner = typed::<ReplicaSet>(object, exists)?;
-                let selector = owner.as_ref().map(|it| &it.spec.selector);
+                let owner = typed::<Selecting<LabelSelector>>(object, exists)?;
+                let selector = owner.as_ref().and_then(|it| it.selector());
                 self.owner_changed(Owner::ReplicaSet, namespace, name, selector);
             }
             resources::STATEFUL_SETS => {
-                let owner = typed::<StatefulSet>(object, exists)?;
-                let selector = owner.as_ref().map(|it| &it.spec.selector);
+                let owner = typed::<Selecting<LabelSelector>>(object, exists)?;
+                let selector = owner.as_ref().and_then(|it| it.selector());
                 self.owner_changed(Owner::StatefulSet, namespace, name, selector);
             }
             resources::POD_DISRUPTION_BUDGETS => {
