@@ -26,7 +26,7 @@ const NAME: &str = "event-ttl-controller";
 const BATCH_SIZE: usize = 512;
 /// The loop pauses after reading this many Events, so that a new leader's other work comes first.
 const SLICE_SIZE: usize = 256;
-const SLICE_PAUSE: Duration = Duration::from_millis(2);
+const SLICE_PAUSE: Duration = Duration::from_millis(8);
 /// The pause after a proposal that was not full or has failed, so that deletions share proposals.
 const REST: Duration = Duration::from_secs(1);
 /// The longest sleep, after which a change of the wall clock is noticed.
