@@ -4,40 +4,41 @@
 //! Many keys are reconciled with the same snapshot, and their writes share a proposal. A key can only be reconciled again after
 //! its writes were applied on this replica, so that a controller always sees its own earlier writes.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt};
-use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::resources::{PODS, ResourceId};
 use kontiki_controllers::commit::{Committed, commit};
 use kontiki_controllers::{
-    CONTROLLERS, Plan, View, WorkKey, Write, map_object, maps_to_same_keys, served_kinds,
-    with_metadata,
+    CONTROLLERS, Plan, View, WorkKey, Write, map_object, map_update, served_kinds, with_metadata,
 };
 use kontiki_kinds::Kinds;
 use kontiki_registry::Actor;
 use kontiki_replication::{Lane, ProposeError, ReplicatedStore};
 use kontiki_state::command::CONFIGURATION;
-use kontiki_state::{Event, Object, Op, OpResult, Proposal, Snapshot};
+use kontiki_state::{Event, EventKind, Object, Op, OpResult, Proposal, Snapshot};
 
 use crate::events::Events;
 use crate::feed::{Feed, FeedUpdate};
 use crate::queue::WorkQueue;
-use crate::sweep::{SLICE_SIZE, Sweep};
 use crate::{Ended, LeaderTerm, Options};
 
 mod api_requests;
 mod bundle;
 mod decode_errors;
+mod pacer;
+mod relist;
+mod wait;
 
 use api_requests::RequestCache;
 use bundle::{Bundle, PlanOps};
 use decode_errors::DecodeErrorLog;
+use pacer::Pacer;
+use relist::Relist;
 
 /// The maximum number of keys reconciled against one snapshot.
 const BATCH_SIZE: usize = 256;
@@ -77,12 +78,11 @@ struct Loop<B> {
     options: Options,
     leader_term: LeaderTerm,
     feed: Feed,
-    sweep: Sweep,
-    /// What the sweep has queued so far. Without this, a set would be reconciled again for every slice of its pods.
-    swept: HashSet<WorkItem>,
+    relist: Relist,
     /// The served kinds, including custom ones, as of the last refresh.
     kinds: Kinds,
     queue: WorkQueue<WorkItem>,
+    pacer: Pacer,
     admitting: FuturesUnordered<BoxFuture<'static, Prepared>>,
     in_flight: FuturesUnordered<BoxFuture<'static, Outcome>>,
     api_requests: RequestCache,
@@ -105,10 +105,10 @@ pub async fn run<B: ReplicatedStore + Clone>(
         options,
         leader_term,
         feed,
-        sweep: Sweep::default(),
-        swept: HashSet::new(),
+        relist: Relist::default(),
         kinds,
         queue: WorkQueue::default(),
+        pacer: Pacer::default(),
         admitting: FuturesUnordered::new(),
         in_flight: FuturesUnordered::new(),
         api_requests: RequestCache::default(),
@@ -125,10 +125,11 @@ pub async fn run<B: ReplicatedStore + Clone>(
             this.enqueue((idx, key));
         }
     }
-    this.sweep_all();
+    this.replay_recent_events();
+    this.relist_all();
     loop {
         this.run_once();
-        if !this.sweep.is_done() {
+        if !this.relist.is_done() {
             tokio::task::yield_now().await;
         }
         if let Some(ended) = this.wait().await {
@@ -191,39 +192,7 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }
         let added = self.feed.follow(&watched_resources(&kinds));
         self.kinds = kinds;
-        self.sweep.add(added);
-        self.swept.clear();
-    }
-
-    /// Starts a relist of all objects. Large resources come last, so that the others don't have to wait for a million pods.
-    fn sweep_all(&mut self) {
-        let snapshot = self.backend.store().snapshot();
-        let mut resources: Vec<ResourceId> = snapshot.resources().cloned().collect();
-        resources.sort_by_key(|resource| snapshot.count(resource) / SLICE_SIZE);
-        self.sweep.add(resources);
-        self.swept.clear();
-    }
-
-    /// The sweep leaves half of the queue to events.
-    fn can_sweep(&self) -> bool {
-        !self.sweep.is_done() && self.queue.len() < limits::WORK_QUEUE_KEYS / 2
-    }
-
-    fn sweep_slice(&mut self) {
-        let snapshot = self.backend.store().snapshot();
-        let slice = self.sweep.next_slice(&snapshot);
-        let items = self.with_view(&snapshot, |view| {
-            let items = slice.iter().flat_map(|object| map_object(view, object));
-            items.collect::<Vec<_>>()
-        });
-        for item in items {
-            if self.swept.insert(item.clone()) {
-                self.enqueue(item);
-            }
-        }
-        if self.sweep.is_done() || self.swept.len() >= limits::WORK_QUEUE_KEYS {
-            self.swept = HashSet::new();
-        }
+        self.relist.add(added);
     }
 
     fn process_feed(&mut self) {
@@ -232,12 +201,16 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         self.refresh_kinds();
         let events = match update {
             FeedUpdate::Relist => {
-                self.sweep_all();
+                self.relist_all();
                 return;
             }
             FeedUpdate::Events(events) if events.is_empty() => return,
             FeedUpdate::Events(events) => events,
         };
+        self.enqueue_events(&events);
+    }
+
+    fn enqueue_events(&mut self, events: &[Arc<Event>]) {
         let snapshot = self.backend.store().snapshot();
         let items = self.with_view(&snapshot, |view| {
             let items = events.iter().flat_map(|event| {
@@ -247,8 +220,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             items.collect::<Vec<_>>()
         });
         for (event, item) in items {
-            // Only status updates can wait, so a change of the object's own spec ends the cooldown. Changes of other objects
-            // do not, or each of thousands of new nodes would cause a pass over all of them.
+            // A change of the object's own spec ends the cooldown. Changes of other objects do not, or each of thousands of
+            // new nodes would cause a pass over all of them.
             let is_own = || item.1 == WorkKey::for_object(&event.object);
             if self.queue.is_cooling_down(&item) && is_own() && is_spec_change(event) {
                 self.queue.end_cooldown(&item);
@@ -260,12 +233,15 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
     /// Processes new events and starts as much work as the limits allow.
     fn run_once(&mut self) {
         self.process_feed();
-        self.queue.tick(self.options.clock.monotonic());
+        let start = self.options.clock.monotonic();
+        self.queue.tick(start);
+        self.pacer.tick(start);
         if std::mem::take(&mut self.overflowed) {
-            self.sweep_all();
+            self.relist_all();
         }
-        if self.can_sweep() {
-            self.sweep_slice();
+        let relists = self.can_relist(start);
+        if relists {
+            self.relist_slice();
         }
         self.propose_admitted();
         while self.in_flight.len() < MAX_IN_FLIGHT
@@ -274,6 +250,9 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         {
             self.reconcile_batch();
             self.propose_admitted();
+        }
+        if relists {
+            self.relist.pause(start, self.options.clock.monotonic());
         }
         self.events
             .flush(&self.backend, &self.options, self.leader_term);
@@ -299,9 +278,9 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             METRICS.reconciles_total.inc();
             match plan {
                 Ok(plan) => {
-                    if elapsed >= SLOW_RECONCILE && is_status_only(&plan) {
-                        self.queue
-                            .cool_down(&item, now + (elapsed * COOLDOWN_FACTOR).min(MAX_COOLDOWN));
+                    let cooldown = self.cooldown(&item, &plan, elapsed);
+                    if !cooldown.is_zero() {
+                        self.queue.cool_down(&item, now + cooldown);
                     }
                     self.prepare(&snapshot, item, plan, &mut bundles, now);
                 }
@@ -319,6 +298,20 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         bundles
             .into_iter()
             .for_each(|bundle| self.propose(bundle, false));
+    }
+
+    /// How long a key has to wait after a reconcile that took `elapsed`.
+    fn cooldown(&mut self, item: &WorkItem, plan: &Plan, elapsed: Duration) -> Duration {
+        let mut cooldown = Duration::ZERO;
+        let max = CONTROLLERS[item.0].max_cooldown();
+        if !max.is_zero() && !plan.writes.is_empty() {
+            self.pacer.record_write(item);
+            cooldown = self.pacer.delay(max);
+        }
+        if elapsed >= SLOW_RECONCILE && is_status_only(plan) {
+            cooldown = cooldown.max((elapsed * COOLDOWN_FACTOR).min(MAX_COOLDOWN));
+        }
+        cooldown
     }
 
     fn prepare(
@@ -443,34 +436,6 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
         }));
     }
 
-    /// Sleeps until something changes, a deadline is reached, or a proposal is finished, unless the sweep can continue.
-    async fn wait(&mut self) -> Option<Ended> {
-        let now = self.options.clock.monotonic();
-        let due = self.queue.next_due().map(|due| due.saturating_sub(now));
-        let sleep = tokio::time::sleep(due.unwrap_or(Duration::from_secs(3600)));
-        let can_sweep = self.can_sweep();
-        tokio::select! {
-            biased;
-            Some(outcome) = self.in_flight.next(), if !self.in_flight.is_empty() => {
-                return self.handle_results(outcome);
-            }
-            Some(prepared) = self.admitting.next(), if self.in_flight.len() < MAX_IN_FLIGHT => {
-                // Put it back, so that it shares a proposal with others that are ready.
-                self.admitting.push(Box::pin(std::future::ready(prepared)));
-            }
-            Some((request, body)) = self.api_requests.next() => {
-                let now_ms = self.options.clock.unix_ms();
-                let items = self.api_requests.take(request, body, now_ms);
-                items.into_iter().for_each(|item| self.enqueue(item));
-            }
-            () = self.events.settled() => {}
-            () = self.feed.changed() => {}
-            () = std::future::ready(()), if can_sweep => {}
-            () = sleep => {}
-        }
-        None
-    }
-
     fn handle_results(&mut self, outcome: Outcome) -> Option<Ended> {
         let now = self.options.clock.monotonic();
         let results = match outcome.results {
@@ -539,18 +504,15 @@ fn is_spec_change(event: &Event) -> bool {
     event.object.key.resource != PODS && event.previous.as_ref().is_none_or(is_new)
 }
 
-/// The keys to reconcile because of a change. If necessary, this includes those that only the previous state of the object
-/// affects.
+/// The keys to reconcile because of a change.
 fn map_event(view: &View<'_>, event: &Event) -> Vec<WorkItem> {
-    let mut items = map_object(view, &event.object);
-    if let Some(previous) = event
-        .previous
-        .as_ref()
-        .filter(|it| !maps_to_same_keys(it, &event.object))
-    {
-        items.extend(map_object(view, previous));
+    match &event.previous {
+        Some(previous) if event.kind == EventKind::Modified => {
+            map_update(view, previous, &event.object)
+        }
+        // A deleted object has its last content.
+        _ => map_object(view, &event.object),
     }
-    items
 }
 
 #[cfg(test)]

@@ -1,8 +1,12 @@
 //! The list of all controllers.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use kontiki_base::resources::ResourceId;
 use kontiki_state::Object;
 
-use crate::{Controller, View, WorkKey};
+use crate::{Controller, View, Watch, WorkKey, maps_to_same_keys};
 
 /// The controllers that the manager runs.
 pub static CONTROLLERS: &[&dyn Controller] = &[
@@ -69,16 +73,52 @@ pub static CONTROLLERS: &[&dyn Controller] = &[
     &crate::bootstrap::custom_resource_definitions::CrdFinalizer,
 ];
 
-/// The keys to reconcile because of an object, each with the index of its controller in `CONTROLLERS`.
+/// A watch, and the index of its controller in `CONTROLLERS`.
+type IndexedWatch = (usize, &'static Watch);
+
+/// The watches that apply to each resource. Those under `None` apply to resources that no controller names.
+static WATCHES: LazyLock<BTreeMap<Option<&'static str>, Vec<IndexedWatch>>> = LazyLock::new(|| {
+    let all: Vec<IndexedWatch> = CONTROLLERS
+        .iter()
+        .enumerate()
+        .flat_map(|(idx, controller)| controller.watches().iter().map(move |watch| (idx, watch)))
+        .collect();
+    let mut by_resource = BTreeMap::new();
+    for resource in all.iter().map(|(_, watch)| watch.resource) {
+        let applies = |(_, it): &IndexedWatch| it.resource.is_none() || it.resource == resource;
+        let watches = all.iter().copied().filter(applies).collect();
+        by_resource.insert(resource.map(ResourceId::as_str), watches);
+    }
+    by_resource
+});
+
+fn watches_of(resource: &ResourceId) -> impl Iterator<Item = &IndexedWatch> {
+    let by_resource: &BTreeMap<Option<&str>, Vec<IndexedWatch>> = &WATCHES;
+    let named = by_resource.get(&Some(resource.as_str()));
+    named
+        .or_else(|| by_resource.get(&None))
+        .into_iter()
+        .flatten()
+}
+
+/// The keys to reconcile because an object exists or was deleted, each with the index of its controller in `CONTROLLERS`.
 pub fn map_object(view: &View<'_>, object: &Object) -> Vec<(usize, WorkKey)> {
     let mut keys = Vec::new();
-    for (idx, controller) in CONTROLLERS.iter().enumerate() {
-        for watch in controller.watches() {
-            if watch
-                .resource
-                .is_none_or(|resource| object.key.resource == resource)
-            {
-                keys.extend((watch.map)(view, object).into_iter().map(|key| (idx, key)));
+    for (idx, watch) in watches_of(&object.key.resource) {
+        keys.extend((watch.map)(view, object).into_iter().map(|key| (*idx, key)));
+    }
+    keys
+}
+
+/// Like `map_object`, for an update. If necessary, this includes the keys that only the previous state affects.
+pub fn map_update(view: &View<'_>, previous: &Object, object: &Object) -> Vec<(usize, WorkKey)> {
+    let is_replaced = previous.header.uid != object.header.uid;
+    let also = (!maps_to_same_keys(previous, object)).then_some(previous);
+    let mut keys = Vec::new();
+    for (idx, watch) in watches_of(&object.key.resource) {
+        if is_replaced || (watch.is_relevant)(previous, object) {
+            for state in [object].into_iter().chain(also) {
+                keys.extend((watch.map)(view, state).into_iter().map(|key| (*idx, key)));
             }
         }
     }

@@ -18,10 +18,11 @@ mod storage;
 mod workloads;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use auth::ca_publisher::FRONT_PROXY_NAME;
 pub use auth::certificates::{Certificate, CertificateSigner};
-pub use controllers::{CONTROLLERS, map_object};
+pub use controllers::{CONTROLLERS, map_object, map_update};
 pub use framework::api_request::{ApiRequest, ApiResponse, ApiResponses};
 pub use framework::indexes::Indexes;
 pub use framework::partial_pod::PartialPod;
@@ -33,6 +34,8 @@ use kontiki_state::Object;
 pub use network::gateway_api::SnapshotResolver;
 pub use network::route_problems::route_warnings;
 pub use workloads::daemon_set::tolerate;
+
+use crate::framework::pods::may_have_address;
 
 /// The key that a controller reconciles. Controllers that always consider the whole cluster have a single key.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -69,21 +72,30 @@ impl WorkKey {
 pub struct Watch {
     /// The watched resource, or `None` for all resources.
     pub resource: Option<&'static ResourceId>,
+    /// Whether an update matters, given the previous and the new state. Creations and deletions always do.
+    pub is_relevant: fn(&Object, &Object) -> bool,
     pub map: fn(&View<'_>, &Object) -> Vec<WorkKey>,
 }
 
-/// The list of a controller's watches, each written as `resource => map`. `_` stands for all resources.
+/// The list of a controller's watches, each written as `resource => map` or `resource if is_relevant => map`. `_` stands for
+/// all resources.
 macro_rules! watches {
     (@resource _) => { None };
     (@resource $resource:tt) => { Some($resource) };
-    ($($resource:tt => $map:expr),* $(,)?) => {
-        &[$($crate::Watch { resource: $crate::watches!(@resource $resource), map: $map }),*]
+    (@filter) => { |_, _| true };
+    (@filter $filter:ident) => { $filter };
+    ($($resource:tt $(if $filter:ident)? => $map:expr),* $(,)?) => {
+        &[$($crate::Watch {
+            resource: $crate::watches!(@resource $resource),
+            is_relevant: $crate::watches!(@filter $($filter)?),
+            map: $map,
+        }),*]
     };
 }
 pub(crate) use watches;
 
 /// Whether the previous state of an object cannot affect any further keys. Most changes of a pod concern its node, phase and
-/// address, and a pod never leaves its node or runs again after it has ended.
+/// address, and a pod never leaves its node or runs again after it has ended. But it may lose its address.
 pub fn maps_to_same_keys(previous: &Object, object: &Object) -> bool {
     let (old, new) = (&previous.header, &object.header);
     let is_pod = object.key.resource == PODS;
@@ -91,6 +103,7 @@ pub fn maps_to_same_keys(previous: &Object, object: &Object) -> bool {
         || is_pod
             && (&old.uid, &old.labels, &old.owners, old.deleting)
                 == (&new.uid, &new.labels, &new.owners, new.deleting)
+            && (may_have_address(object) || !may_have_address(previous))
 }
 
 /// A control loop.
@@ -108,6 +121,10 @@ pub trait Controller: Send + Sync {
     /// Keys to reconcile once when the manager starts, beyond those of existing objects.
     fn initial_keys(&self) -> Vec<WorkKey> {
         Vec::new()
+    }
+    /// How long a busy manager lets a key wait after it has written, so that the next write covers several changes.
+    fn max_cooldown(&self) -> Duration {
+        Duration::ZERO
     }
 }
 

@@ -19,7 +19,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long responses are cached. This is longer than any controller considers them fresh.
 const CACHE_TTL_MS: u64 = 60_000;
 
-type Body = Result<Arc<Value>, String>;
+pub(super) type Body = Result<Arc<Value>, String>;
 
 #[derive(Default)]
 pub(super) struct RequestCache {

@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use kontiki_apimachinery::meta::AUTHORITIES_ANNOTATION;
 use kontiki_base::resources::{
-    CONFIG_MAPS, EVENTS, NODES, PODS, REPLICA_SETS, ResourceId, SERVICES,
+    CONFIG_MAPS, DEPLOYMENTS, EVENTS, NODES, PODS, REPLICA_SETS, ResourceId, SERVICES,
 };
 use kontiki_controllers::commit::commit;
-use kontiki_controllers::{ApiRequest, Settings, Write};
+use kontiki_controllers::{ApiRequest, Settings, Write, maps_to_same_keys};
 use kontiki_registry::testing::{fixture_writer, ready};
 use kontiki_replication::ReadError;
 use kontiki_scheme::custom::CRD_RESOURCE;
@@ -15,6 +15,7 @@ use kontiki_state::{Command, Header, Key, Revision, Store};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::sweep::SLICE_SIZE;
 use crate::testing::{LEADER_TERM, TERM, options};
 
 #[derive(Clone, Default)]
@@ -381,4 +382,57 @@ fn previous_pod_state_is_mapped_after_label_changes_and_deletion() {
     assert!(maps_to_same_keys(&pending, &pod("Running", "web", false)));
     assert!(!maps_to_same_keys(&pending, &pod("Pending", "db", false)));
     assert!(!maps_to_same_keys(&pending, &pod("Pending", "web", true)));
+}
+
+#[test]
+fn previous_pod_state_is_mapped_after_the_loss_of_its_address() {
+    let pod = |address: &str| {
+        let header = Header {
+            fields: kontiki_state::Fields::new(&[("status.podIP", address)]),
+            ..Header::default()
+        };
+        Object::new(Key::new(PODS, "default", "web"), 1, 1, header, "{}".into())
+    };
+    assert!(maps_to_same_keys(&pod(""), &pod("10.0.0.1")));
+    assert!(!maps_to_same_keys(&pod("10.0.0.1"), &pod("")));
+}
+
+#[tokio::test(flavor = "current_thread")]
+async fn busy_loop_reaches_the_final_statuses() {
+    const NUM_DEPLOYMENTS: usize = 80;
+    let backend = LocalStore::default();
+    backend
+        .create("namespaces", json!({"metadata": {"name": "default"}}))
+        .await;
+    for n in 0..NUM_DEPLOYMENTS {
+        let labels = json!({"app": format!("web-{n}")});
+        let deployment = json!({
+            "metadata": {"name": format!("web-{n}"), "namespace": "default"},
+            "spec": {"replicas": 2, "selector": {"matchLabels": labels},
+                "template": {
+                    "metadata": {"labels": labels},
+                    "spec": {"containers": [{"name": "c", "image": "i"}]}}},
+        });
+        backend.create("deployments.apps", deployment).await;
+    }
+    let options = Options {
+        only: Some(&["deployment-controller", "replicaset-controller"]),
+        ..options()
+    };
+    let is_done = || {
+        let snapshot = backend.store.snapshot();
+        let mut deployments = snapshot.list(DEPLOYMENTS, None, None);
+        deployments.all(|it| it.value()["status"]["updatedReplicas"] == 2)
+    };
+    let scenario = async {
+        let changes = Feed::start(&backend.store, std::slice::from_ref(DEPLOYMENTS));
+        while !is_done() {
+            changes.changed().await;
+        }
+        assert_eq!(backend.store.snapshot().count(PODS), 2 * NUM_DEPLOYMENTS);
+    };
+    tokio::select! {
+        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        () = scenario => {}
+    }
 }

@@ -34,7 +34,7 @@ impl Controller for ResourceQuotaController {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![RESOURCE_QUOTAS => unless_settled, _ => affected_quotas]
+        watches![RESOURCE_QUOTAS => unless_settled, _ if may_free_quota => affected_quotas]
     }
 
     fn initial_keys(&self) -> Vec<WorkKey> {
@@ -119,20 +119,27 @@ fn unless_settled(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     }
 }
 
+/// Whether an object may use less than it was charged for, although it still exists.
+fn may_use_less(object: &Object) -> bool {
+    match &object.key.resource {
+        PODS => header_phase(object).is_terminal(),
+        SERVICES | PERSISTENT_VOLUME_CLAIMS => true,
+        _ => false,
+    }
+}
+
+fn may_free_quota(previous: &Object, object: &Object) -> bool {
+    may_use_less(object) || may_use_less(previous)
+}
+
 /// Maps an object to the quotas of its namespace if its change may have reduced their usage.
 fn affected_quotas(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
     let (resource, namespace) = (&object.key.resource, &*object.key.namespace);
     // Admission does not charge Events, and each one that expires would cause a recount of all pods.
-    if namespace.is_empty() || resource == EVENTS {
+    if namespace.is_empty() || resource == EVENTS || view.snapshot.count(RESOURCE_QUOTAS) == 0 {
         return Vec::new();
     }
-
-    let may_change = match resource {
-        PODS => header_phase(object).is_terminal(),
-        SERVICES | PERSISTENT_VOLUME_CLAIMS => true,
-        _ => false,
-    };
-    if !may_change && !view.is_gone(object) {
+    if !may_use_less(object) && !view.is_gone(object) {
         return Vec::new();
     }
     let quotas = view.snapshot.list(RESOURCE_QUOTAS, Some(namespace), None);

@@ -142,6 +142,10 @@ impl Controller for CrdFinalizer {
 
 /// Maps a custom resource to its CRD if that is being deleted.
 fn terminating_crd(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    // The core group has no definitions.
+    if !object.key.resource.contains('.') {
+        return Vec::new();
+    }
     let Some(definition) = view.snapshot.find(CRD_RESOURCE, "", &object.key.resource) else {
         return Vec::new();
     };

@@ -13,20 +13,53 @@ use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{ReplicationController, Service};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kontiki_apimachinery::selector::LabelSelector;
-use kontiki_base::resources::ResourceId;
-use kontiki_state::{Collection, Difference, Object};
+use kontiki_state::{Collection, Difference, Object, Revision};
 use serde::de::DeserializeOwned;
 
 use crate::WorkKey;
 use crate::framework::selector_index::SelectorIndex;
 use crate::framework::view::{View, resource_of};
+use crate::node::lifecycle::Zones;
 
 /// The indexes that views share. Whoever makes views keeps one of these.
 #[derive(Default)]
 pub struct Indexes {
-    selectors: RefCell<BTreeMap<ResourceId, (Collection, SelectorIndex)>>,
+    /// By kind.
+    selectors: RefCell<BTreeMap<&'static str, Selectors>>,
     /// The addresses in the status of every Ingress and Gateway, and the nodes that they were taken from.
     pub(crate) proxy_addresses: RefCell<(Collection, BTreeSet<String>)>,
+    pub(crate) zones: RefCell<Zones>,
+}
+
+/// The selectors of one kind, as of a revision.
+#[derive(Default)]
+struct Selectors {
+    revision: Option<Revision>,
+    seen: Collection,
+    index: SelectorIndex,
+}
+
+impl Selectors {
+    fn catch_up<T: Selects>(&mut self, view: &View<'_>) {
+        let revision = Some(view.snapshot.revision());
+        if std::mem::replace(&mut self.revision, revision) == revision {
+            return;
+        }
+        let current = view.snapshot.collection(&resource_of::<T>());
+        for Difference { old, new } in self.seen.diff(&current) {
+            if let Some(old) = old {
+                self.index.remove(&old.key.namespace, &old.key.name);
+            }
+            if let Some(new) = new
+                && let Some(decoded) = view.try_decode::<T>(Arc::clone(new))
+                && let Some(selector) = decoded.selector()
+            {
+                self.index
+                    .insert(&new.key.namespace, &new.key.name, selector);
+            }
+        }
+        self.seen = current;
+    }
 }
 
 /// A kind whose objects select others in their namespace by labels.
@@ -38,22 +71,10 @@ pub trait Selects: Resource + DeserializeOwned + Send + Sync + 'static {
 impl View<'_> {
     /// The keys of the objects of kind `T` that select `object`. Undecodable ones select nothing.
     pub(crate) fn selecting<T: Selects>(&self, object: &Object) -> Vec<WorkKey> {
-        let resource = resource_of::<T>();
-        let current = self.snapshot.collection(&resource);
-        let mut selectors = self.indexes.selectors.borrow_mut();
-        let (seen, index) = selectors.entry(resource).or_default();
-        for Difference { old, new } in seen.diff(&current) {
-            if let Some(old) = old {
-                index.remove(&old.key.namespace, &old.key.name);
-            }
-            if let Some(new) = new
-                && let Some(decoded) = self.try_decode::<T>(Arc::clone(new))
-                && let Some(selector) = decoded.selector()
-            {
-                index.insert(&new.key.namespace, &new.key.name, selector);
-            }
-        }
-        *seen = current;
+        let mut by_kind = self.indexes.selectors.borrow_mut();
+        let selectors = by_kind.entry(T::KIND).or_default();
+        selectors.catch_up::<T>(self);
+        let index = &selectors.index;
         let namespace = &object.key.namespace;
         let names = index.matching(namespace, &object.header.labels).into_iter();
         names
@@ -102,7 +123,7 @@ selects_by_spec!(DaemonSet, Deployment, ReplicaSet, StatefulSet);
 
 #[cfg(test)]
 mod tests {
-    use kontiki_base::resources::{NAMESPACES, SERVICES};
+    use kontiki_base::resources::{NAMESPACES, ResourceId, SERVICES};
     use kontiki_state::{Header, Key, Snapshot};
     use serde_json::json;
 

@@ -176,12 +176,23 @@ impl Plan {
 
     /// Creates an object, and reports the outcome on its owner.
     pub fn create_for_owner<T: Resource + Serialize>(&mut self, object: &T, report: CreateReport) {
-        self.writes.push(Write::Create {
+        self.create_copies_for_owner(object, report, 1);
+    }
+
+    /// Like `create_for_owner`, for `count` objects with generated names.
+    pub fn create_copies_for_owner<T: Resource + Serialize>(
+        &mut self,
+        object: &T,
+        report: CreateReport,
+        count: usize,
+    ) {
+        let write = Write::Create {
             resource: resource_of::<T>(),
             object: to_value(object),
             report: Some(report),
             ownership: Ownership::AllFields,
-        });
+        };
+        self.writes.extend(std::iter::repeat_n(write, count));
     }
 
     /// Updates an object with the result of `edit`, unless that changes nothing.
@@ -217,6 +228,23 @@ impl Plan {
                 subresource,
             });
         }
+    }
+
+    /// Like `edit_subresource`, for a caller that knows that the object changes. This saves a copy and a comparison.
+    pub fn change(
+        &mut self,
+        object: &Object,
+        subresource: Option<Subresource>,
+        edit: impl FnOnce(&mut Value),
+    ) {
+        let mut new = object.value();
+        edit(&mut new);
+        self.writes.push(Write::Update {
+            key: object.key.clone(),
+            revision: object.revision,
+            object: new,
+            subresource,
+        });
     }
 
     /// Deletes an object with its default grace period and background propagation.

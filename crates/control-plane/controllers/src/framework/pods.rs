@@ -35,6 +35,11 @@ pub fn may_have_claims(pod: &Object) -> bool {
     constraints_digest(&pod.header).is_none()
 }
 
+/// Whether a stored pod may have an IP address. Only reads the header.
+pub fn may_have_address(pod: &Object) -> bool {
+    pod.header.field("status.podIP") != Some("")
+}
+
 /// Whether a word occurs anywhere in a stored pod, which is much faster to find out than decoding it. The word must have no
 /// characters that JSON escapes.
 pub fn mentions(pod: &Object, word: &str) -> bool {

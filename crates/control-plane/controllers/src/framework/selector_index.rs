@@ -70,6 +70,9 @@ impl SelectorIndex {
 
     /// The names of the namespace's selectors that match these labels.
     pub fn matching(&self, namespace: &Arc<str>, labels: &[(Arc<str>, Arc<str>)]) -> Vec<Arc<str>> {
+        if self.buckets.is_empty() {
+            return Vec::new();
+        }
         self.candidates(namespace, labels)
             .filter(|(_, selector)| selector.matches(labels))
             .map(|(name, _)| Arc::clone(name))

@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use crate::framework::ownership::remove_owner;
 use crate::framework::plan::{EventRecord, Propagation};
+use crate::framework::pods::mentions;
 use crate::framework::prelude::*;
 use crate::framework::view::with_metadata;
 
@@ -34,7 +35,7 @@ impl Controller for GarbageCollector {
     }
 
     fn watches(&self) -> &'static [Watch] {
-        watches![_ => affected_keys]
+        watches![_ if is_owned_or_deleting => affected_keys]
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -48,6 +49,10 @@ impl Controller for GarbageCollector {
         else {
             return Ok(plan);
         };
+        // Most objects that are being deleted are pods in their grace period, which need not be decoded.
+        if object.header.deleting && !mentions(&object, "finalizers") {
+            return Ok(plan);
+        }
         let metadata = metadata(&object)?;
         if object.header.deleting {
             finalize(view, &object, &metadata, &mut plan)?;
@@ -76,6 +81,12 @@ fn key_of(object: &Object) -> WorkKey {
         key.namespace.clone(),
         format!("{}{SEPARATOR}{}", key.resource, key.name),
     )
+}
+
+fn is_owned_or_deleting(previous: &Object, object: &Object) -> bool {
+    [&previous.header, &object.header]
+        .iter()
+        .any(|header| header.deleting || !header.owners.is_empty())
 }
 
 /// Maps a change to the objects that may have to be deleted or finalized because of it.

@@ -3,17 +3,19 @@
 mod hints;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
 
-use crate::framework::pods::{controller_ref, is_ready};
+use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
+use crate::network::endpoint_pod::EndpointPod;
 use crate::network::service_endpoints::{
-    MANAGED_BY, Port, SERVICE_NAME, hostname, pod_ip, pod_reference, pod_to_services, ports_on,
-    publishes_not_ready, selected_pods, selector,
+    MANAGED_BY, Port, SERVICE_NAME, pod_to_services, ports_on, publishes_not_ready, selected_pods,
+    selector,
 };
 
 /// The maximum number of endpoints in one slice (upstream's `--max-endpoints-per-slice`).
@@ -37,6 +39,11 @@ impl Controller for EndpointSliceController {
             PODS => pod_to_services,
             ENDPOINT_SLICES => slice_to_service,
         ]
+    }
+
+    /// Short, because a terminating pod gets traffic until its slice is updated.
+    fn max_cooldown(&self) -> Duration {
+        Duration::from_millis(250)
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -104,7 +111,7 @@ fn desired_endpoints(
 ) -> BTreeMap<Vec<Port>, Vec<Endpoint>> {
     let mut groups: BTreeMap<Vec<Port>, Vec<Endpoint>> = BTreeMap::new();
     for pod in selected_pods(view, service, true) {
-        if let Some(ip) = pod_ip(&pod, v6) {
+        if let Some(ip) = pod.ip(v6) {
             let endpoint = endpoint(view, service, &pod, ip);
             groups
                 .entry(ports_on(service, &pod))
@@ -117,10 +124,10 @@ fn desired_endpoints(
     groups
 }
 
-fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &Stored<Pod>, ip: &str) -> Endpoint {
-    let serving = is_ready(pod);
-    let terminating = pod.metadata.deletion_timestamp.is_some();
-    let node_name = pod.spec.as_ref().and_then(|spec| spec.node_name.clone());
+fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &EndpointPod, ip: &str) -> Endpoint {
+    let serving = pod.is_ready();
+    let terminating = pod.object.header.deleting;
+    let node_name = pod.node_name();
     let node = node_name
         .as_ref()
         .and_then(|name| view.snapshot.find(NODES, "", name));
@@ -133,10 +140,10 @@ fn endpoint(view: &View<'_>, service: &Stored<Service>, pod: &Stored<Pod>, ip: &
             serving: Some(serving),
             terminating: Some(terminating),
         }),
-        hostname: hostname(service, pod),
+        hostname: pod.hostname_in(service.name()),
         node_name,
         zone,
-        target_ref: Some(pod_reference(pod)),
+        target_ref: Some(pod.reference()),
         deprecated_topology: None,
         hints: None,
     }
@@ -229,8 +236,12 @@ fn pack<'a>(
         }
         num_written += 1;
         let labels = labels(service);
-        plan.edit(&slice.object, |value| {
-            if content != slice.endpoints.or_empty() {
+        let is_changed = content != slice.endpoints.or_empty();
+        if !is_changed && slice.metadata.labels.as_ref() == Some(&labels) {
+            continue;
+        }
+        plan.change(&slice.object, None, |value| {
+            if is_changed {
                 value["endpoints"] = to_value(&content);
             }
             value["metadata"]["labels"] = to_value(&labels);

@@ -42,10 +42,12 @@ impl Controller for EndpointSliceMirroring {
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         let mut slices = mirrored(view, key)?;
-        let endpoints = view.get::<Endpoints>(&key.namespace, &key.name)?;
         let service = view.get::<Service>(&key.namespace, &key.name)?;
         let service = service.filter(|it| it.spec.as_ref().is_some_and(|it| it.selector.is_none()));
-        if let Some(endpoints) = endpoints.filter(|it| service.is_some() && is_mirrored(it)) {
+        if service.is_some()
+            && let Some(endpoints) = view.get::<Endpoints>(&key.namespace, &key.name)?
+            && is_mirrored(&endpoints)
+        {
             for (group, content) in groups(&endpoints, &mut plan) {
                 let (family, ports) = &group;
                 let index = slices

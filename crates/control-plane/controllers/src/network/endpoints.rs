@@ -1,6 +1,7 @@
 //! Endpoints, the predecessor of EndpointSlices: one object for each Service with a selector.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{
     EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Service,
@@ -9,11 +10,9 @@ use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::resources::{ENDPOINTS, PODS, SERVICES};
 use serde_json::Value;
 
-use crate::framework::pods::is_ready;
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::{
-    Port, hostname, pod_ip, pod_reference, pod_to_services, ports_on, publishes_not_ready,
-    selected_pods, selector,
+    Port, pod_to_services, ports_on, publishes_not_ready, selected_pods, selector,
 };
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
@@ -37,6 +36,11 @@ impl Controller for EndpointsController {
         ]
     }
 
+    /// Longer than for EndpointSlices, because Kontiki's nodes do not route by Endpoints.
+    fn max_cooldown(&self) -> Duration {
+        Duration::from_secs(1)
+    }
+
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let mut plan = Plan::default();
         let existing = view.get::<Endpoints>(&key.namespace, &key.name)?;
@@ -54,8 +58,16 @@ impl Controller for EndpointsController {
             is_over.then(|| BTreeMap::from([(OVER_CAPACITY.into(), "truncated".into())]));
         let mut labels = service.metadata.labels.clone().unwrap_or_default();
         labels.insert(MANAGED_BY.into(), "endpoint-controller".into());
+        let is_current = |existing: &Endpoints| {
+            let annotations = existing.metadata.annotations.as_ref();
+            let over_capacity = annotations.and_then(|it| it.get(OVER_CAPACITY));
+            existing.subsets == subsets
+                && existing.metadata.labels.as_ref() == Some(&labels)
+                && over_capacity.map(String::as_str) == is_over.then_some("truncated")
+        };
         match existing {
-            Some(existing) => plan.edit(&existing.object, |value| {
+            Some(existing) if is_current(&existing) => {}
+            Some(existing) => plan.change(&existing.object, None, |value| {
                 let metadata = metadata_mut(value);
                 metadata.insert("labels".into(), to_value(&labels));
                 if is_over {
@@ -108,11 +120,11 @@ fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSu
     let mut pods = selected_pods(view, service, include_not_ready);
     let is_over = pods.len() > CAPACITY;
     if is_over {
-        pods.sort_by_cached_key(|pod| !is_ready(pod));
+        pods.sort_by_key(|pod| !pod.is_ready());
         pods.truncate(CAPACITY);
     }
     for pod in pods {
-        let Some(ip) = pod_ip(&pod, v6) else { continue };
+        let Some(ip) = pod.ip(v6) else { continue };
         let ports = ports_on(service, &pod);
         // A pod without a matching port is only listed if the Service has no ports, as a headless one may.
         if ports.is_empty() && has_ports {
@@ -120,12 +132,12 @@ fn subsets(view: &View<'_>, service: &Stored<Service>) -> (Option<Vec<EndpointSu
         }
         let address = EndpointAddress {
             ip: ip.to_owned(),
-            hostname: hostname(service, &pod),
-            node_name: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()),
-            target_ref: Some(pod_reference(&pod)),
+            hostname: pod.hostname_in(service.name()),
+            node_name: pod.node_name(),
+            target_ref: Some(pod.reference()),
         };
         let group = groups.entry(ports).or_default();
-        let side = if include_not_ready || is_ready(&pod) {
+        let side = if include_not_ready || pod.is_ready() {
             &mut group.ready
         } else {
             &mut group.not_ready

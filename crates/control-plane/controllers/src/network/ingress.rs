@@ -10,7 +10,7 @@ use kontiki_routes::{NODE_CONDITION, NODE_LABEL};
 use serde_json::json;
 
 use crate::SnapshotResolver;
-use crate::framework::nodes::{has_condition, is_ready};
+use crate::framework::nodes::{changes_reachability, has_condition, is_ready};
 use crate::framework::prelude::*;
 
 /// The maximum number of addresses in a status, which is the limit of the Gateway API.
@@ -46,7 +46,7 @@ impl Controller for IngressAddresses {
         watches![
             INGRESSES => own_key,
             INGRESS_CLASSES => |view, _| view.keys(INGRESSES),
-            NODES => |view, _| view.keys(INGRESSES),
+            NODES if changes_reachability => |view, _| view.keys(INGRESSES),
         ]
     }
 

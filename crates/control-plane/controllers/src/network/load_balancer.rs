@@ -16,7 +16,7 @@ use kontiki_routes::ingress;
 use serde_json::{Value, json};
 
 use crate::SnapshotResolver;
-use crate::framework::nodes::is_ready;
+use crate::framework::nodes::{changes_reachability, is_ready};
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::SERVICE_NAME;
 
@@ -49,7 +49,7 @@ impl Controller for LoadBalancer {
         watches![
             SERVICES => if_load_balancer,
             ENDPOINT_SLICES => if_local_service,
-            NODES => singleton_key,
+            NODES if changes_reachability => singleton_key,
             INGRESSES => singleton_key,
             INGRESS_CLASSES => singleton_key,
             GATEWAYS => singleton_key,

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service, ServicePort};
+use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_apimachinery::pod::sidecars::long_running_ports;
 use kontiki_base::resources::PODS;
 
-use crate::framework::pods::is_finished;
+use crate::framework::pods::{header_phase, may_have_address};
 use crate::framework::prelude::*;
+use crate::network::endpoint_pod::EndpointPod;
 
 /// The label of an EndpointSlice with the name of its controller.
 pub const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
@@ -50,8 +50,11 @@ impl Port {
     }
 }
 
-/// Maps a pod to the Services that select it.
+/// Maps a pod to the Services that select it. Without an address it is no endpoint of theirs.
 pub fn pod_to_services(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
+    if !may_have_address(object) {
+        return Vec::new();
+    }
     view.selecting::<Service>(object)
 }
 
@@ -66,7 +69,7 @@ pub fn selected_pods(
     view: &View<'_>,
     service: &Stored<Service>,
     with_terminating: bool,
-) -> Vec<Stored<Pod>> {
+) -> Vec<EndpointPod> {
     let Some(selector) = selector(service) else {
         return Vec::new();
     };
@@ -76,27 +79,23 @@ pub fn selected_pods(
         .collect();
     let mut pods = Vec::new();
     for object in view.snapshot.by_labels(PODS, service.namespace(), &labels) {
-        if (with_terminating || !object.header.deleting)
-            && let Some(pod) = view.try_decode::<Pod>(object)
-            && !is_finished(&pod)
-            && pod_ip(&pod, false).or(pod_ip(&pod, true)).is_some()
+        if (object.header.deleting && !with_terminating)
+            || !may_have_address(&object)
+            || header_phase(&object).is_terminal()
         {
-            pods.push(pod);
+            continue;
+        }
+        match EndpointPod::decode(object) {
+            Ok(pod) if pod.has_ip() => pods.push(pod),
+            Ok(_) => {}
+            Err(error) => (view.on_decode_error)(&error),
         }
     }
     pods
 }
 
-/// The pod's address of a family.
-pub fn pod_ip(pod: &Pod, v6: bool) -> Option<&str> {
-    let status = pod.status.as_ref()?;
-    let listed = status.pod_ips.iter().flatten().map(|ip| ip.ip.as_str());
-    let mut all = listed.chain(status.pod_ip.as_deref());
-    all.find(|ip| !ip.is_empty() && ip.contains(':') == v6)
-}
-
 /// The Service's ports on a pod; a named target port that the pod lacks is left out.
-pub fn ports_on(service: &Service, pod: &Pod) -> Vec<Port> {
+pub fn ports_on(service: &Service, pod: &EndpointPod) -> Vec<Port> {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_ref());
     let resolved = ports.into_iter().flatten().filter_map(|port| {
         Some(Port {
@@ -113,43 +112,17 @@ fn protocol(port: &ServicePort) -> &str {
     port.protocol.as_deref().unwrap_or("TCP")
 }
 
-fn target(port: &ServicePort, pod: &Pod) -> Option<i32> {
+fn target(port: &ServicePort, pod: &EndpointPod) -> Option<i32> {
     match &port.target_port {
         None => Some(port.port),
         Some(IntOrString::Int(0)) => Some(port.port),
         Some(IntOrString::Int(number)) => Some(*number),
         Some(IntOrString::String(name)) if name.is_empty() => Some(port.port),
-        Some(IntOrString::String(name)) => {
-            let mut ports = long_running_ports(pod.spec.as_ref()?);
-            let found = ports.find(|declared| {
-                declared.name.as_deref() == Some(name)
-                    && declared.protocol.as_deref().unwrap_or("TCP") == protocol(port)
-            });
-            found.map(|declared| declared.container_port)
-        }
+        Some(IntOrString::String(name)) => pod.port(name, protocol(port)),
     }
 }
 
 pub fn publishes_not_ready(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
-}
-
-/// The pod's hostname, if its `subdomain` is the Service's name.
-pub fn hostname(service: &Stored<Service>, pod: &Pod) -> Option<String> {
-    let spec = pod.spec.as_ref()?;
-    let below = spec.subdomain.as_deref() == Some(service.name());
-    spec.hostname
-        .clone()
-        .filter(|name| below && !name.is_empty())
-}
-
-pub fn pod_reference(pod: &Stored<Pod>) -> ObjectReference {
-    ObjectReference {
-        kind: Some("Pod".into()),
-        namespace: Some(pod.namespace().into()),
-        name: Some(pod.name().into()),
-        uid: Some(pod.uid().into()),
-        ..ObjectReference::default()
-    }
 }

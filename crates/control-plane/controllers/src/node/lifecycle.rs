@@ -12,6 +12,7 @@ mod zones;
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Pod};
 use kontiki_base::resources::{NODES, PODS};
 use serde_json::json;
+pub(crate) use zones::Zones;
 
 use crate::framework::prelude::*;
 

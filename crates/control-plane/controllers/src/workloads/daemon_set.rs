@@ -17,6 +17,7 @@ use kontiki_base::resources::{CONTROLLER_REVISIONS, DAEMON_SETS, NODES, PODS};
 use node_pods::{Fit, NodePods};
 pub use template::tolerate;
 
+use crate::framework::nodes::changes_eligibility;
 use crate::framework::ownership::{claim, to_daemon_sets};
 use crate::framework::pods::burst;
 use crate::framework::prelude::*;
@@ -68,7 +69,7 @@ impl Controller for DaemonSetController {
             DAEMON_SETS => own_key,
             PODS => to_daemon_sets,
             CONTROLLER_REVISIONS => to_daemon_sets,
-            NODES => |view, _| view.keys(DAEMON_SETS),
+            NODES if changes_eligibility => |view, _| view.keys(DAEMON_SETS),
         ]
     }
 

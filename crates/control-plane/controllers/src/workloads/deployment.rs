@@ -9,8 +9,11 @@ mod rollout;
 mod scale;
 mod status;
 
+use std::time::Duration;
+
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet};
 use kontiki_base::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
+use kontiki_scheme::kind::Subresource;
 use replica_sets::WorkingSet;
 use serde_json::json;
 
@@ -103,6 +106,10 @@ impl Controller for DeploymentController {
         ]
     }
 
+    fn max_cooldown(&self) -> Duration {
+        Duration::from_millis(500)
+    }
+
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
         let Some(deployment) = view.get::<Deployment>(&key.namespace, &key.name)? else {
             return Ok(Plan::default());
@@ -168,13 +175,26 @@ impl Reconciler<'_> {
         for set in sets {
             set.write(&self.deployment, &mut self.plan);
         }
-        let (status, revision) = (to_value(&self.status), self.revision.take());
-        self.plan.edit_status(&self.deployment.object, |value| {
-            value["status"] = status;
-            if let Some(revision) = revision {
-                value["metadata"]["annotations"][REVISION] = json!(revision);
-            }
-        });
+        let annotations = self.deployment.metadata.annotations.as_ref();
+        let stored_revision = annotations.and_then(|it| it.get(REVISION));
+        let revision = self
+            .revision
+            .take()
+            .filter(|it| Some(it) != stored_revision);
+        if revision.is_none() && self.deployment.status.as_ref() == Some(&self.status) {
+            return self.plan;
+        }
+        let status = to_value(&self.status);
+        self.plan.change(
+            &self.deployment.object,
+            Some(Subresource::Status),
+            |value| {
+                value["status"] = status;
+                if let Some(revision) = revision {
+                    value["metadata"]["annotations"][REVISION] = json!(revision);
+                }
+            },
+        );
         self.plan
     }
 }

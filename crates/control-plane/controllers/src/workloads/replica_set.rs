@@ -1,6 +1,8 @@
 //! ReplicaSets. The work is done in `replicas`.
 
-use k8s_openapi::api::apps::v1::ReplicaSet;
+use std::time::Duration;
+
+use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetStatus};
 use kontiki_base::resources::{PODS, REPLICA_SETS};
 
 use crate::framework::ownership::pod_to_replica_sets;
@@ -11,15 +13,19 @@ use crate::workloads::replicas::{ReplicaSpec, Replicated};
 pub struct ReplicaSetController;
 
 impl Replicated for ReplicaSet {
-    fn desired(&self) -> Option<ReplicaSpec> {
+    fn desired(&self) -> Option<ReplicaSpec<'_>> {
         let spec = &self.spec;
         Some(ReplicaSpec {
             replicas: spec.replicas.unwrap_or(1),
             min_ready_seconds: spec.min_ready_seconds.unwrap_or(0),
             selector: spec.selector.clone(),
-            template: spec.template.clone(),
+            template: spec.template.as_ref(),
             reports_terminating: true,
         })
+    }
+
+    fn stored_status(&self) -> Result<Option<ReplicaSetStatus>, Error> {
+        Ok(self.status.clone())
     }
 }
 
@@ -30,6 +36,10 @@ impl Controller for ReplicaSetController {
 
     fn watches(&self) -> &'static [Watch] {
         watches![REPLICA_SETS => own_key, PODS => pod_to_replica_sets]
+    }
+
+    fn max_cooldown(&self) -> Duration {
+        Duration::from_millis(500)
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -8,7 +8,7 @@ use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use k8s_openapi::{Metadata, Resource};
-use kontiki_apimachinery::json;
+use kontiki_scheme::kind::Subresource;
 use serde::de::DeserializeOwned;
 
 use crate::commit::REPLICA_FAILURE;
@@ -24,11 +24,11 @@ use crate::framework::selector::selects;
 const BURST: usize = 500;
 
 /// The parts of the spec that both kinds share.
-pub struct ReplicaSpec {
+pub struct ReplicaSpec<'a> {
     pub replicas: i32,
     pub min_ready_seconds: i32,
     pub selector: LabelSelector,
-    pub template: Option<PodTemplateSpec>,
+    pub template: Option<&'a PodTemplateSpec>,
     /// Whether the status contains the number of terminating pods.
     pub reports_terminating: bool,
 }
@@ -38,7 +38,9 @@ pub trait Replicated:
     Resource + Metadata<Ty = ObjectMeta> + DeserializeOwned + Send + Sync + 'static
 {
     /// `None` if the object has no spec.
-    fn desired(&self) -> Option<ReplicaSpec>;
+    fn desired(&self) -> Option<ReplicaSpec<'_>>;
+    /// The stored status, whose fields both kinds share.
+    fn stored_status(&self) -> Result<Option<ReplicaSetStatus>, Error>;
 }
 
 pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {
@@ -68,25 +70,37 @@ pub fn reconcile<T: Replicated>(view: &View<'_>, key: &WorkKey) -> Result<Plan, 
             active = delete_pods(view, &set, &active, excess, &mut plan)?;
         }
     }
-    let status = status(view, &set, &desired, &active, terminating, &mut plan)?;
-    plan.set_status(&set.object, &status);
+    let mut status = status(view, &set, &desired, &active, terminating, &mut plan)?;
+    let stored = set.stored_status()?;
+    // `commit` adds this condition again if creations are refused.
+    status.conditions = stored.as_ref().and_then(|it| it.conditions.clone());
+    if let Some(conditions) = &mut status.conditions {
+        conditions.retain(|condition| condition.type_.as_deref() != Some(REPLICA_FAILURE));
+    }
+    status
+        .conditions
+        .take_if(|conditions| conditions.is_empty());
+    if stored.as_ref() != Some(&status) {
+        plan.change(&set.object, Some(Subresource::Status), |value| {
+            value["status"] = to_value(&status);
+        });
+    }
     Ok(plan)
 }
 
 fn create_pods<T: Replicated>(
     set: &Stored<T>,
-    desired: &ReplicaSpec,
+    desired: &ReplicaSpec<'_>,
     count: usize,
     plan: &mut Plan,
 ) {
-    let Some(template) = &desired.template else {
+    let Some(template) = desired.template else {
         return;
     };
     let prefix = name_prefix(set.name());
     let pod = from_template(template, set.namespace(), &prefix, controller_ref(set));
-    for _ in 0..count {
-        plan.create_for_owner(&pod, CreateReport::pod(set).set_condition_on_failure());
-    }
+    let report = CreateReport::pod(set).set_condition_on_failure();
+    plan.create_copies_for_owner(&pod, report, count);
 }
 
 /// Deletes the lowest-ranked pods. Returns the remaining ones, so that the status does not count deleted pods.
@@ -96,6 +110,26 @@ fn delete_pods<T: Replicated>(
     active: &[Arc<Object>],
     count: usize,
     plan: &mut Plan,
+) -> Result<Vec<Arc<Object>>, Error> {
+    let mut doomed = if count < active.len() {
+        ranked(view, set, active)?
+    } else {
+        active.to_vec()
+    };
+    let remaining = doomed.split_off(count);
+    for pod in doomed {
+        plan.delete(&pod);
+        let message = format!("Deleted pod: {}", pod.key.name);
+        plan.event(set, "SuccessfulDelete", message);
+    }
+    Ok(remaining)
+}
+
+/// The pods in the order in which they are deleted.
+fn ranked<T: Replicated>(
+    view: &View<'_>,
+    set: &Stored<T>,
+    active: &[Arc<Object>],
 ) -> Result<Vec<Arc<Object>>, Error> {
     let related = related_per_node(view, set, active)?;
     let decoded = active.iter().cloned().map(typed::<PartialPod>);
@@ -107,13 +141,7 @@ fn delete_pods<T: Replicated>(
             .unwrap_or(0);
         deletion_rank(pod, rank, view.now_ms)
     });
-    let remaining = ranked.split_off(count);
-    for pod in ranked {
-        plan.delete(&pod.object);
-        let message = format!("Deleted pod: {}", pod.name());
-        plan.event(set, "SuccessfulDelete", message);
-    }
-    Ok(remaining.into_iter().map(|pod| pod.object).collect())
+    Ok(ranked.into_iter().map(|pod| pod.object).collect())
 }
 
 /// Whether a pod is neither finished nor being deleted.
@@ -154,18 +182,18 @@ fn related_per_node<T: Replicated>(
     Ok(counts)
 }
 
-/// The new status, which has the same fields for both kinds. `commit` adds the condition for refused creations.
+/// The new status, which has the same fields for both kinds, without its conditions.
 fn status<T: Replicated>(
     view: &View<'_>,
     set: &Stored<T>,
-    desired: &ReplicaSpec,
+    desired: &ReplicaSpec<'_>,
     active: &[Arc<Object>],
     terminating: usize,
     plan: &mut Plan,
 ) -> Result<ReplicaSetStatus, Error> {
-    let template = desired.template.as_ref();
     let template = LabelSelector {
-        match_labels: template
+        match_labels: desired
+            .template
             .and_then(|template| template.metadata.as_ref())
             .and_then(|metadata| metadata.labels.clone()),
         match_expressions: None,
@@ -182,10 +210,6 @@ fn status<T: Replicated>(
     let labeled = active
         .iter()
         .filter(|pod| selects(&template, &pod.header.labels));
-    let mut stored: ReplicaSetStatus = json::decode(set.object.value().get("status"))?;
-    if let Some(conditions) = &mut stored.conditions {
-        conditions.retain(|condition| condition.type_.as_deref() != Some(REPLICA_FAILURE));
-    }
     Ok(ReplicaSetStatus {
         replicas: active.len() as i32,
         fully_labeled_replicas: some(labeled.count()),
@@ -194,8 +218,6 @@ fn status<T: Replicated>(
         // Zero is reported too, because an absent field means unknown.
         terminating_replicas: desired.reports_terminating.then_some(terminating as i32),
         observed_generation: set.metadata().generation,
-        conditions: stored
-            .conditions
-            .filter(|conditions| !conditions.is_empty()),
+        conditions: None,
     })
 }

@@ -1,5 +1,6 @@
 //! ReplicationControllers. The work is done in `replicas`; their selectors only support equality.
 
+use k8s_openapi::api::apps::v1::ReplicaSetStatus;
 use k8s_openapi::api::core::v1::ReplicationController;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 use kontiki_base::resources::{PODS, REPLICATION_CONTROLLERS};
@@ -12,7 +13,7 @@ use crate::workloads::replicas::{ReplicaSpec, Replicated};
 pub struct ReplicationControllers;
 
 impl Replicated for ReplicationController {
-    fn desired(&self) -> Option<ReplicaSpec> {
+    fn desired(&self) -> Option<ReplicaSpec<'_>> {
         let spec = self.spec.as_ref()?;
         Some(ReplicaSpec {
             replicas: spec.replicas.unwrap_or(1),
@@ -21,9 +22,13 @@ impl Replicated for ReplicationController {
                 match_labels: spec.selector.clone(),
                 match_expressions: None,
             },
-            template: spec.template.clone(),
+            template: spec.template.as_ref(),
             reports_terminating: false,
         })
+    }
+
+    fn stored_status(&self) -> Result<Option<ReplicaSetStatus>, Error> {
+        Ok(serde_json::from_value(to_value(&self.status))?)
     }
 }
 

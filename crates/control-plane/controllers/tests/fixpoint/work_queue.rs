@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki_controllers::{CONTROLLERS, View, WorkKey, map_object, maps_to_same_keys};
+use kontiki_controllers::{CONTROLLERS, View, WorkKey, map_object, map_update};
 use kontiki_state::Snapshot;
 
 /// A controller and one of its keys.
@@ -36,10 +36,10 @@ impl WorkQueue {
             Some(before) => {
                 let changed = now.objects();
                 for object in changed.filter(|it| it.revision > before.revision()) {
-                    items.extend(map_object(view, object));
-                    let old = before.get(&object.key);
-                    let old = old.filter(|old| !maps_to_same_keys(old, object));
-                    items.extend(old.iter().flat_map(|old| map_object(view, old)));
+                    items.extend(match before.get(&object.key) {
+                        Some(old) => map_update(view, &old, object),
+                        None => map_object(view, object),
+                    });
                 }
                 let gone = before.objects().filter(|it| now.get(&it.key).is_none());
                 items.extend(gone.flat_map(|object| map_object(view, object)));

@@ -11,6 +11,7 @@ use kontiki_routes::gateway::{
 use serde_json::{Value, json};
 
 use super::{Condition, SnapshotResolver, conditions};
+use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::network::ingress::addresses;
 
@@ -69,7 +70,7 @@ impl Controller for GatewayStatus {
             HTTP_ROUTES => |view, _| view.keys(GATEWAYS),
             GRANTS => |view, _| view.keys(GATEWAYS),
             NAMESPACES => |view, _| view.keys(GATEWAYS),
-            NODES => |view, _| view.keys(GATEWAYS),
+            NODES if changes_reachability => |view, _| view.keys(GATEWAYS),
             SECRETS => |view, _| view.keys(GATEWAYS),
         ]
     }

@@ -1,8 +1,11 @@
 //! Limits the rate of evictions: in each zone, one node at a time gets its NoExecute taint.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Node;
+use kontiki_base::resources::NODES;
+use kontiki_state::{Collection, Difference};
 
 use super::{status_of, taints};
 use crate::framework::nodes::taints_of;
@@ -71,27 +74,72 @@ pub fn eviction_interval_ms(zone: ZoneState, num_nodes: usize, all_full: bool) -
     }
 }
 
+/// The nodes by zone, which is kept up to date by difference, so that a change of one node causes no pass over all.
+#[derive(Default)]
+pub struct Zones {
+    seen: Collection,
+    /// Only zones with nodes.
+    by_name: BTreeMap<String, Zone>,
+}
+
+#[derive(Default)]
+struct Zone {
+    num_nodes: usize,
+    num_ready: usize,
+    /// The nodes that are not ready, or still have a taint that evicts their pods.
+    unhealthy: BTreeMap<Arc<str>, Stored<Node>>,
+}
+
+impl Zone {
+    fn state(&self) -> ZoneState {
+        state(self.num_ready, self.num_nodes - self.num_ready)
+    }
+}
+
+impl Zones {
+    /// Undecodable nodes are not counted.
+    fn catch_up(&mut self, view: &View<'_>) {
+        let current = view.snapshot.collection(NODES);
+        for Difference { old, new } in self.seen.diff(&current) {
+            if let Some(node) = old.and_then(|old| typed::<Node>(Arc::clone(old)).ok())
+                && let Some(zone) = self.by_name.get_mut(&name(labels(&node.object)))
+            {
+                zone.num_nodes -= 1;
+                zone.num_ready -= usize::from(ready(&node) == "True");
+                zone.unhealthy.remove(node.name());
+            }
+            if let Some(node) = new.and_then(|new| view.try_decode::<Node>(Arc::clone(new))) {
+                let zone = self.by_name.entry(name(labels(&node.object))).or_default();
+                let is_ready = ready(&node) == "True";
+                zone.num_nodes += 1;
+                zone.num_ready += usize::from(is_ready);
+                if !is_ready || taints_of(&node).iter().any(taints::evicts) {
+                    zone.unhealthy
+                        .insert(Arc::clone(&node.object.key.name), node);
+                }
+            }
+        }
+        self.by_name.retain(|_, zone| zone.num_nodes > 0);
+        self.seen = current;
+    }
+}
+
 /// Taints at most one node of the zone.
 pub fn reconcile(view: &View<'_>, zone: &str) -> Result<Plan, Error> {
     let mut plan = Plan::default();
-    let all = view.list_decodable::<Node>(None);
-    let mut zones: BTreeMap<_, Vec<&Stored<Node>>> = BTreeMap::new();
-    for node in &all {
-        zones.entry(labels(&node.object)).or_default().push(node);
-    }
-    let state_of = |nodes: &[&Stored<Node>]| {
-        let num_ready = nodes.iter().filter(|node| ready(node) == "True").count();
-        state(num_ready, nodes.len() - num_ready)
-    };
+    let mut zones = view.indexes.zones.borrow_mut();
+    zones.catch_up(view);
     let all_full = zones
+        .by_name
         .values()
-        .all(|nodes| state_of(nodes) == ZoneState::FullDisruption);
-    let Some((_, nodes)) = zones.iter().find(|(labels, _)| name(**labels) == zone) else {
+        .all(|zone| zone.state() == ZoneState::FullDisruption);
+    let Some(zone) = zones.by_name.get(zone) else {
         return Ok(plan);
     };
-    let Some(interval) = eviction_interval_ms(state_of(nodes), nodes.len(), all_full) else {
+    let nodes: Vec<&Stored<Node>> = zone.unhealthy.values().collect();
+    let Some(interval) = eviction_interval_ms(zone.state(), zone.num_nodes, all_full) else {
         if all_full {
-            release(nodes, &mut plan);
+            release(&nodes, &mut plan);
         }
         return Ok(plan);
     };

@@ -1,7 +1,6 @@
 //! The ReplicaSets of a Deployment: which one is the new one, and their revisions, annotations and sizes.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -25,7 +24,7 @@ const HISTORY_BYTES: usize = 2000;
 
 /// A working copy of a ReplicaSet. `write` plans the changes that were made to it.
 pub struct WorkingSet {
-    stored: Option<Arc<Object>>,
+    stored: Option<Stored<ReplicaSet>>,
     pub set: ReplicaSet,
     deleted: bool,
 }
@@ -33,8 +32,8 @@ pub struct WorkingSet {
 impl WorkingSet {
     pub fn stored(found: Stored<ReplicaSet>) -> Self {
         Self {
-            stored: Some(found.object.clone()),
             set: (*found).clone(),
+            stored: Some(found),
             deleted: false,
         }
     }
@@ -119,6 +118,19 @@ impl WorkingSet {
         without_hash(self.set.spec.template.clone().unwrap_or_default())
     }
 
+    /// Whether it has this template, apart from the hash label.
+    fn has_template(&self, other: &PodTemplateSpec) -> bool {
+        let metadata = |template: &PodTemplateSpec| {
+            let mut metadata = template.metadata.clone()?;
+            if let Some(labels) = &mut metadata.labels {
+                labels.remove(HASH_LABEL);
+            }
+            Some(metadata)
+        };
+        let own = self.set.spec.template.as_ref();
+        own.is_some_and(|own| own.spec == other.spec && metadata(own) == metadata(other))
+    }
+
     /// Whether history cleanup may remove it.
     pub fn is_cleanable(&self) -> bool {
         let observed = self
@@ -153,8 +165,9 @@ impl WorkingSet {
                     .cancel_owner_update_on_failure();
                 plan.create_for_owner(&self.set, report);
             }
-            Some(object) if self.deleted => plan.delete(object),
-            Some(object) => plan.edit(object, |value| {
+            Some(stored) if self.deleted => plan.delete(&stored.object),
+            Some(stored) if **stored == self.set => {}
+            Some(stored) => plan.change(&stored.object, None, |value| {
                 let (annotations, spec) = (&self.set.metadata.annotations, &self.set.spec);
                 if let Some(annotations) = annotations {
                     value["metadata"]["annotations"] = json!(annotations);
@@ -193,11 +206,10 @@ impl Reconciler<'_> {
     /// Separates the ReplicaSet of the current template from the old ones.
     pub fn sort_sets(&mut self, mut sets: Vec<WorkingSet>) {
         sets.sort_by(|a, b| (a.created_ms(), a.name()).cmp(&(b.created_ms(), b.name())));
-        let template = without_hash(self.spec.template.clone());
+        let same = |set: &WorkingSet| set.has_template(&self.spec.template);
         // A template that was stored before a default existed must not look new, or it would be rolled out forever.
-        let same = |set: &WorkingSet| set.template() == template;
         let idx = sets.iter().position(same).or_else(|| {
-            let template = defaulted(&template, REPLICA_SETS);
+            let template = defaulted(&without_hash(self.spec.template.clone()), REPLICA_SETS);
             sets.iter()
                 .position(|set| defaulted(&set.template(), REPLICA_SETS) == template)
         });

@@ -64,7 +64,8 @@ impl Controller for StaleTargets {
 
 /// Only pods with the condition are reconciled, which are few.
 fn if_target(view: &View<'_>, pod: &Object) -> Vec<WorkKey> {
-    if !mentions(pod, CONDITION) {
+    // A pod is created without this condition.
+    if pod.revision == pod.created || pod.header.deleting || !mentions(pod, CONDITION) {
         return Vec::new();
     }
     let partial = pod.typed::<PartialPod>();
