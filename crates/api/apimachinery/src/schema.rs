@@ -3,7 +3,6 @@
 //! Used by strict decoding (`check`), strategic merge patches, server-side apply and OpenAPI. Every replica keeps the schemas in
 //! memory, so they are compact: no descriptions, shared definitions, and no schemars tree.
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -11,11 +10,13 @@ use serde_json::{Map, Value};
 
 mod check;
 pub mod compile;
+mod field_table;
 mod rules;
 mod written;
 
 pub use check::{Checked, Error, check, check_applied};
 pub use compile::compile;
+pub use field_table::FieldTable;
 pub use rules::{DROPPED_IF_EMPTY, ListRule, is_atomic, rule};
 pub use written::{Completion, complete};
 
@@ -72,14 +73,14 @@ pub struct Object {
     pub name: Box<str>,
     /// Full definition name, such as `io.k8s.api.apps.v1.DeploymentSpec`.
     pub definition: Box<str>,
-    pub fields: BTreeMap<Box<str>, Field>,
+    pub fields: FieldTable,
     /// Whether server-side apply treats it as a single value (`x-kubernetes-map-type: atomic`).
     pub atomic: bool,
     /// The schema of fields that are not in `fields`; `None` if there can be no others.
     pub additional: Option<Schema>,
     /// Time fields that Go writes even if they are unset. Typed clients reject an object that lacks one.
     pub times: Vec<(Box<str>, Schema)>,
-    /// The fields at or below which [`complete`] has something to do.
+    /// The fields at or below which [`complete`] has something to do, sorted by name.
     pub completions: Vec<Completion>,
 }
 

@@ -187,7 +187,7 @@ impl Compiler<'_> {
         let object = Arc::new(Object {
             name: name.into(),
             definition: definition.into(),
-            fields,
+            fields: fields.into(),
             atomic: is_atomic(definition),
             additional: None,
             times,

@@ -3,6 +3,8 @@
 //!
 //! In `written.txt`, a line names a type and these fields. `*` marks a pointer, whose zero value is null.
 
+use std::cmp::Ordering;
+
 use serde_json::{Map, Value};
 
 use super::{Field, Object, Schema};
@@ -67,6 +69,16 @@ impl Completion {
             drops_empty,
         })
     }
+
+    fn is_unset(&self, value: &Value) -> bool {
+        match value {
+            Value::Null => true,
+            Value::String(text) => self.drops_empty && text.is_empty(),
+            Value::Array(items) => self.drops_empty && items.is_empty(),
+            Value::Object(entries) => self.drops_empty && entries.is_empty(),
+            _ => false,
+        }
+    }
 }
 
 /// The recursive schemas of CustomResourceDefinitions are left out: they are large, and have only required fields to add.
@@ -105,27 +117,42 @@ pub fn complete(schema: &Schema, value: &mut Value) {
 }
 
 fn complete_struct(object: &Object, fields: &mut Map<String, Value>) {
+    // Both lists are sorted, so one pass matches them. Nearly all fields are set or need not be, so this seldom allocates.
+    let mut unset = Vec::new();
+    let mut present = fields.iter_mut().peekable();
     for completion in &object.completions {
-        let name = &*completion.name;
-        let is_unset = |value: &Value| match value {
-            Value::Null => true,
-            Value::String(text) => completion.drops_empty && text.is_empty(),
-            Value::Array(items) => completion.drops_empty && items.is_empty(),
-            Value::Object(entries) => completion.drops_empty && entries.is_empty(),
-            _ => false,
-        };
-        match (fields.get_mut(name), &completion.zero) {
-            (Some(value), _) if !is_unset(value) => complete(&completion.schema, value),
-            (Some(value), Some(Value::Null)) => *value = Value::Null,
-            (_, Some(zero)) => {
-                let mut value = zero.clone();
-                complete(&completion.schema, &mut value);
-                fields.insert(name.to_owned(), value);
+        let value = loop {
+            match present
+                .peek()
+                .map(|(key, _)| compare(key, &completion.name))
+            {
+                Some(Ordering::Less) => _ = present.next(),
+                Some(Ordering::Equal) => break present.next().map(|(_, value)| value),
+                Some(Ordering::Greater) | None => break None,
             }
-            (Some(_), None) => _ = fields.remove(name),
-            (None, None) => {}
+        };
+        match value {
+            Some(value) if !completion.is_unset(value) => complete(&completion.schema, value),
+            Some(value) if completion.zero == Some(Value::Null) => *value = Value::Null,
+            None if completion.zero.is_none() => {}
+            _ => unset.push(completion),
         }
     }
+    for completion in unset {
+        match completion.zero.clone() {
+            Some(mut zero) => {
+                complete(&completion.schema, &mut zero);
+                fields.insert(String::from(&*completion.name), zero);
+            }
+            None => _ = fields.remove(&*completion.name),
+        }
+    }
+}
+
+/// The order of strings. Most names differ in their first byte, which saves a call of `memcmp`.
+fn compare(a: &str, b: &str) -> Ordering {
+    let first = a.as_bytes().first().cmp(&b.as_bytes().first());
+    first.then_with(|| a.cmp(b))
 }
 
 #[cfg(test)]

@@ -347,12 +347,12 @@ mod tests {
         let Some(Schema::Object(volume)) = schema.at_path(&["spec", "volumes", "[]"]) else {
             panic!("a pod has volumes");
         };
-        for name in volume.fields.keys().filter(|name| &***name != "name") {
+        for name in volume.fields.keys().filter(|name| *name != "name") {
             let mut tree = json!({"name": "v"});
-            tree[&**name] = json!({});
+            tree[name] = json!({});
             let volume: Volume = serde_json::from_value(tree).unwrap();
             let input: Vec<&str> = set_sources(&volume).collect();
-            assert_eq!(input, [&**name]);
+            assert_eq!(input, [name]);
         }
     }
 }

@@ -69,7 +69,7 @@ fn object(
     Schema::Object(Arc::new(Object {
         name: name.into(),
         definition: definition.into(),
-        fields,
+        fields: fields.into(),
         atomic: schema.is_atomic_map,
         additional: rest,
         times: Vec::new(),
