@@ -6,6 +6,10 @@
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
+mod write;
+
+pub use write::{write_string, write_value};
+
 pub type Fields = Map<String, Value>;
 
 /// Whether `key` is absent, null or an empty string.
@@ -67,7 +71,8 @@ pub fn items_mut<'a>(fields: &'a mut Fields, key: &str) -> impl Iterator<Item = 
 
 /// The value at a JSON pointer that has no escapes. Faster than `Value::pointer`, which allocates two strings per segment.
 pub fn find<'a>(object: &'a Value, pointer: &str) -> Option<&'a Value> {
-    let mut names = pointer.split('/').skip(1);
+    // For segments this short, a predicate is faster than the search for a `char`.
+    let mut names = pointer.split(['/']).skip(1);
     names.try_fold(object, |value, name| match value {
         Value::Object(fields) => fields.get(name),
         Value::Array(items) => items.get(name.parse::<usize>().ok()?),

@@ -59,7 +59,16 @@ fn is_label(text: &str) -> bool {
 }
 
 fn is_subdomain(text: &str) -> bool {
-    text.split('.').all(is_label)
+    let mut previous = b'.';
+    let is_valid = text.bytes().all(|byte| {
+        let before = std::mem::replace(&mut previous, byte);
+        match byte {
+            b'.' => is_lower_alphanumeric(before),
+            b'-' => before != b'.',
+            _ => is_lower_alphanumeric(byte),
+        }
+    });
+    is_valid && is_lower_alphanumeric(previous)
 }
 
 pub fn dns1123_label(value: &str) -> Vec<String> {

@@ -233,7 +233,7 @@ fn warn_deprecated_annotations(
         .chain(&spec.containers)
     {
         let container_level = container.security_context.as_ref();
-        let name = format!("{CONTAINER_SECCOMP}{}", container.name);
+        let name = [CONTAINER_SECCOMP, &container.name].concat();
         let has_seccomp = container_level.is_some_and(|context| context.seccomp_profile.is_some());
         if !has_seccomp && annotations.contains_key(&name) {
             warn_about(&name, SECCOMP_WARNING);
