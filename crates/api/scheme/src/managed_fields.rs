@@ -29,7 +29,7 @@ mod writer;
 
 pub use configuration::{ConfigurationError, merge_configuration};
 pub use duplicates::duplicate_keys;
-pub use managed::equal_ignoring_timestamps;
+pub use managed::{MAX_UPDATE_MANAGERS, equal_ignoring_timestamps};
 pub use shape::Shape;
 pub use text::ManagedFieldsJson;
 pub use versions::Converter;

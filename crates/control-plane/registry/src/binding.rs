@@ -15,7 +15,7 @@ use kontiki_kinds::core::pod;
 use kontiki_state::{JsonMembers, Object, Snapshot};
 use serde_json::{Value, json};
 
-use crate::encoding::Encoded;
+use crate::encoding::{Encoded, json_of};
 use crate::errors::{MODIFIED, conflict, malformed};
 use crate::registry::Registry;
 
@@ -26,7 +26,8 @@ impl Registry {
         check_bindable(stored, Meta::new(binding))?;
         let node = text(binding, "/target/name");
         let (bytes, mut header) = (stored.bytes(), stored.header.clone());
-        let mut members = JsonMembers::parse(&bytes).map_err(malformed)?;
+        let mut members =
+            JsonMembers::parse_nested(&bytes, &["metadata", "spec"]).map_err(malformed)?;
 
         let mut gates = Value::Null;
         let set_node = |spec: &mut JsonMembers<'_>| {
@@ -43,7 +44,8 @@ impl Registry {
         }
         header.set_field("spec.nodeName", node);
 
-        let mut partial = json!({"status": members.value("status").map_err(malformed)?});
+        let mut partial = json!({});
+        partial["status"] = members.value("status").map_err(malformed)?;
         if let Some(status) = partial["status"].as_object_mut() {
             status.remove("nominatedNodeName");
         }
@@ -54,9 +56,7 @@ impl Registry {
             json!({"type": "PodScheduled", "status": "True"}),
             &self.timestamp(),
         );
-        members
-            .set("status", &partial["status"])
-            .map_err(malformed)?;
+        members.set_text("status", json_of(&partial["status"]));
 
         for field in ["annotations", "labels"] {
             if let Some(entries) = binding["metadata"][field].as_object() {
@@ -148,7 +148,7 @@ pub fn set_pod_condition(pod: &mut Value, mut condition: Value, now: &str) {
         condition["observedGeneration"] = generation.clone();
     }
     let Some(conditions) = pod["status"]["conditions"].as_array_mut() else {
-        pod["status"]["conditions"] = json!([condition]);
+        pod["status"]["conditions"] = vec![condition].into();
         return;
     };
     match conditions

@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use crate::admission::{Actor, Admission, Attributes, Operation};
 use crate::deletion::Deletion;
+use crate::encoding::{detach_managed_fields, outline_like};
 use crate::registry::Registry;
 use crate::validation::differs;
 
@@ -139,19 +140,35 @@ impl Component {
         mut new: Value,
         subresource: Option<Subresource>,
     ) -> Result<Vec<Op>, Status> {
-        let mut old = stored.value();
+        let write = attributes(
+            &self.actor,
+            Operation::Update,
+            kind,
+            subresource,
+            &stored.key,
+        );
+        let has_plugins = self.admission.handles(&write);
+        let outline = (!has_plugins).then(|| outline_like(stored, &new)).flatten();
+        let has_stored_entries = outline.is_some();
+        let mut old = outline.unwrap_or_else(|| stored.value());
         if kind.definition().is_none() && differs(&new, &old, &["metadata", "status"]) {
             kind.default(&mut new);
         }
         // The stored object too, which an older version may have written.
         kind.complete(&mut old);
         kind.complete(&mut new);
-        if new == old {
+        let is_unchanged = if has_stored_entries {
+            equal_without_managed_fields(&new, &old)
+        } else {
+            new == old
+        };
+        if is_unchanged {
             return Ok(Vec::new());
         }
         if Meta::new(&new).has_managed_fields() {
             let now = self.registry.timestamp();
-            let writer = FieldManager::new(kind, self.actor.field_manager(), &now);
+            let writer = FieldManager::new(kind, self.actor.field_manager(), &now)
+                .trusting_entries(has_stored_entries);
             match subresource {
                 Some(_) => writer
                     .with_subresource(subresource)
@@ -161,15 +178,8 @@ impl Component {
         }
         let write = Attributes {
             old: Some(&old),
-            ..attributes(
-                &self.actor,
-                Operation::Update,
-                kind,
-                subresource,
-                &stored.key,
-            )
+            ..write
         };
-        let has_plugins = self.admission.handles(&write);
         self.mutate(&write, has_plugins, &mut new).await?;
         let validated = self
             .registry
@@ -189,7 +199,8 @@ impl Component {
         Ok(ops)
     }
 
-    /// Deletes `stored`, honouring its grace period and finalizers. `edit` makes changes that belong to the delete.
+    /// Deletes `stored`, honouring its grace period and finalizers. `edit` makes changes that belong to the delete; it
+    /// may not see the managed fields and the `resourceVersion`.
     pub async fn delete(
         &mut self,
         kind: &Kind,
@@ -198,13 +209,19 @@ impl Component {
         grace_seconds: Option<i64>,
         edit: impl FnOnce(&mut Value),
     ) -> Result<Vec<Op>, Status> {
-        let old = stored.value();
+        let write = attributes(&self.actor, Operation::Delete, kind, None, &stored.key);
+        let has_plugins = self.admission.handles(&write);
+        // A delete does not change the managed fields, so only plugins need them as a tree.
+        let detached = (!has_plugins).then(|| detach_managed_fields(stored));
+        let (old, managed_fields) = detached
+            .and_then(Result::ok)
+            .unwrap_or_else(|| (stored.value(), None));
         self.registry.admit_delete(kind, &old)?;
-        let write = Attributes {
-            old: Some(&old),
-            ..attributes(&self.actor, Operation::Delete, kind, None, &stored.key)
-        };
-        if self.admission.handles(&write) {
+        if has_plugins {
+            let write = Attributes {
+                old: Some(&old),
+                ..write
+            };
             self.admission
                 .validate(&write, None, &mut self.charges)
                 .await?;
@@ -217,7 +234,9 @@ impl Component {
                 .mark_deleted(kind, new, &old, propagation, grace_seconds)
             {
                 Deletion::Remove => self.registry.remove(kind, stored, &old),
-                Deletion::Mark(marked) => marked.encode()?.update(stored.revision),
+                Deletion::Mark(marked) => marked
+                    .encode_with(managed_fields.as_ref())?
+                    .update(stored.revision),
                 Deletion::Unchanged => Vec::new(),
             },
         )
@@ -296,6 +315,15 @@ impl Component {
             managed_fields,
         }
     }
+}
+
+fn equal_without_managed_fields(a: &Value, b: &Value) -> bool {
+    fn others<'a>(object: &'a Value, name: &str) -> impl Iterator<Item = (&'a String, &'a Value)> {
+        let fields = object.as_object().into_iter().flatten();
+        fields.filter(move |(other, _)| *other != name)
+    }
+    others(&a["metadata"], "managedFields").eq(others(&b["metadata"], "managedFields"))
+        && others(a, "metadata").eq(others(b, "metadata"))
 }
 
 fn attributes<'a>(

@@ -5,6 +5,7 @@ mod managed_fields;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kontiki_apimachinery::json::write_value;
 use kontiki_apimachinery::meta::{Meta, metadata_mut};
 use kontiki_apimachinery::size::Size;
 use kontiki_base::limits::OBJECT_BYTES;
@@ -15,6 +16,7 @@ use kontiki_scheme::managed_fields::ManagedFieldsJson;
 use kontiki_state::{Header, Key, Object, Op, OpResult, Precondition, Revision};
 use serde_json::Value;
 
+pub(crate) use self::managed_fields::{detach_managed_fields, outline_like};
 use crate::errors::malformed;
 use crate::pod_header;
 use crate::validation::Validated;
@@ -24,6 +26,8 @@ use crate::validation::Validated;
 const MAX_STORED_DEPTH: usize = 126;
 /// Enough for most objects, so that the buffer seldom grows.
 const TYPICAL_OBJECT_BYTES: usize = 4 * 1024;
+/// Enough for the status of most pods.
+const TYPICAL_MEMBER_BYTES: usize = 2 * 1024;
 
 /// A validated object in its stored form. Cheap to copy, unlike a JSON tree.
 #[derive(Debug)]
@@ -40,7 +44,7 @@ impl Validated {
         self.encode_with(None)
     }
 
-    /// Like [`Self::encode`], for a new object whose managed fields may have been kept beside it.
+    /// Like [`Self::encode`], for an object whose managed fields may have been kept beside it.
     pub fn encode_with(
         self,
         managed_fields: Option<&ManagedFieldsJson>,
@@ -167,25 +171,37 @@ pub fn header_of(kind: &Kind, object: &Value) -> Header {
         .map(|(key, value)| (key.into(), value.into()))
         .collect();
     labels.sort_unstable();
-    let mut header = Header {
+    let mut fields = kind.fields(object);
+    if kind.resource() == PODS {
+        for field in pod_header::private_fields(object) {
+            fields.push(field);
+        }
+    }
+    Header {
         uid: meta.uid().into(),
         labels,
-        fields: kontiki_state::Fields::new(&kind.fields(object)),
+        fields: kontiki_state::Fields::new(&fields),
         owners: meta.owner_uids().map(Arc::from).collect(),
         deleting: meta.is_deleting(),
-    };
-    if kind.resource() == PODS {
-        pod_header::add_private_fields(&mut header, object);
     }
-    header
 }
 
 /// Compact JSON without `metadata.resourceVersion`. Equal objects give equal bytes, because `serde_json` sorts keys.
 pub(crate) fn canonical_json(mut object: Value) -> Bytes {
     remove_unstored_metadata(&mut object);
     let mut bytes = Vec::with_capacity(TYPICAL_OBJECT_BYTES);
-    serde_json::to_writer(&mut bytes, &object).expect("writing a JSON tree to memory cannot fail");
+    write_value(&mut bytes, &object);
     bytes.into()
+}
+
+/// The canonical JSON of a part of an object.
+pub(crate) fn json_of(value: &Value) -> Vec<u8> {
+    let mut json = Vec::with_capacity(match value {
+        Value::Object(_) | Value::Array(_) => TYPICAL_MEMBER_BYTES,
+        _ => 0,
+    });
+    write_value(&mut json, value);
+    json
 }
 
 fn remove_unstored_metadata(object: &mut Value) {

@@ -73,17 +73,14 @@ pub fn sole_controller(header: &Header) -> Option<ControllerRef<'_>> {
     })
 }
 
-/// Adds the private fields that apply to `pod`.
-pub(crate) fn add_private_fields(header: &mut Header, pod: &Value) {
-    let fields = [
+/// The private fields that apply to `pod`.
+pub(crate) fn private_fields(pod: &Value) -> impl Iterator<Item = (&'static str, String)> {
+    [
         (CONSTRAINTS_DIGEST, digest(pod)),
         (SOLE_CONTROLLER, controller(pod)),
-    ];
-    for (name, value) in fields {
-        if let Some(value) = value {
-            header.set_field(name, &value);
-        }
-    }
+    ]
+    .into_iter()
+    .filter_map(|(name, value)| Some((name, value?)))
 }
 
 /// Whether a pod has a digest that it must lose when its status changes from `old` to `new`.
@@ -121,7 +118,10 @@ fn digest(pod: &Value) -> Option<String> {
     // The start of a deletion also counts as a generation.
     let unchanged = 1 + i64::from(!metadata["deletionTimestamp"].is_null());
     let has_changed = metadata["generation"].as_i64() > Some(unchanged);
-    let is_tracked = |volume: &Value| TRACKED_VOLUMES.iter().any(|it| !volume[*it].is_null());
+    let is_tracked = |volume: &Value| {
+        let mut sources = volume.as_object().into_iter().flatten();
+        sources.any(|(name, source)| TRACKED_VOLUMES.contains(&name.as_str()) && !source.is_null())
+    };
     let n_containers: usize = CONTAINER_LISTS
         .iter()
         .map(|it| items(&spec[*it]).len())

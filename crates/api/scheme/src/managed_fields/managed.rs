@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 use super::fieldset::FieldSet;
 
 /// Maximum number of `Update` entries. Beyond this, the oldest ones are merged.
-pub(crate) const MAX_UPDATE_MANAGERS: usize = 10;
+pub const MAX_UPDATE_MANAGERS: usize = 10;
 
 /// The identity of an entry. An applier keeps its entry across API versions, so its `api_version` is empty.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -3,6 +3,7 @@
 //!
 //! The text is exactly what serializing the result of `walk::created` gives; a test in `kontiki-registry` compares them.
 
+use kontiki_apimachinery::json::write_string;
 use kontiki_apimachinery::meta::Meta;
 use serde_json::Value;
 
@@ -20,11 +21,16 @@ const MAX_MANAGER_BYTES: usize = 128;
 /// Deeper fields go into the tree, where they count towards the depth that the store allows.
 const MAX_DEPTH: usize = 64;
 
-/// The value of `metadata.managedFields` as canonical JSON. It stays beside a new object until that is encoded.
+/// The value of `metadata.managedFields` as canonical JSON. It stays beside an object until that is encoded.
 #[derive(Debug, Clone)]
 pub struct ManagedFieldsJson(Vec<u8>);
 
 impl ManagedFieldsJson {
+    /// The managed fields of a stored object, for a write that keeps them.
+    pub fn stored(json: Vec<u8>) -> Self {
+        Self(json)
+    }
+
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -170,7 +176,7 @@ impl Writer {
     }
 
     fn string(&mut self, text: &str) {
-        serde_json::to_writer(&mut self.json, text).expect("writing to memory cannot fail");
+        write_string(&mut self.json, text);
     }
 
     fn raw(&mut self, json: &str) {

@@ -21,6 +21,7 @@ pub struct FieldManager<'a> {
     pub(crate) manager: &'a str,
     pub(crate) time: &'a str,
     pub(crate) converter: Option<&'a dyn Converter>,
+    pub(crate) trusts_entries: bool,
 }
 
 impl<'a> FieldManager<'a> {
@@ -37,6 +38,7 @@ impl<'a> FieldManager<'a> {
             manager,
             time,
             converter: None,
+            trusts_entries: false,
         }
     }
 
@@ -44,6 +46,14 @@ impl<'a> FieldManager<'a> {
     pub fn with_converter(self, converter: &'a dyn Converter) -> Self {
         Self {
             converter: Some(converter),
+            ..self
+        }
+    }
+
+    /// Set this if the new object's entries are known to be the stored ones. Those of the live object are then not read.
+    pub fn trusting_entries(self, trusts_entries: bool) -> Self {
+        Self {
+            trusts_entries,
             ..self
         }
     }
@@ -163,7 +173,9 @@ impl<'a> FieldManager<'a> {
         let stored = live.and_then(managed::entries_of);
         let copied = || Entries::stored(stored.cloned().unwrap_or_default());
         let entries = match sent {
-            Some(Value::Array(sent)) if Some(&sent) == stored => Entries::stored(sent),
+            Some(Value::Array(sent)) if self.trusts_entries || Some(&sent) == stored => {
+                Entries::stored(sent)
+            }
             Some(Value::Array(sent)) if self.subresource.is_none() => {
                 if is_reset(&sent) {
                     Entries::default()

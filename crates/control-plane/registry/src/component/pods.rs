@@ -1,25 +1,28 @@
 //! The most frequent writes in a cluster: the binding, the status updates and the final removal of a pod. Unless an admission
-//! plugin needs the whole pod, they leave its spec undecoded.
+//! plugin needs the whole pod, they leave its spec and most of its metadata undecoded.
 
 use std::sync::Arc;
 
-use kontiki_apimachinery::meta::{Meta, metadata_mut};
+use kontiki_apimachinery::json::list;
+use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_apimachinery::schema;
 use kontiki_base::status::Status;
 use kontiki_kinds::core::pod;
 use kontiki_scheme::kind::Subresource;
-use kontiki_scheme::managed_fields::FieldManager;
+use kontiki_scheme::managed_fields::{FieldManager, MAX_UPDATE_MANAGERS};
 use kontiki_state::{JsonMembers, Object, Op, Precondition};
 use serde_json::{Map, Value, json};
 
 use super::{Component, attributes};
 use crate::admission::Operation;
 use crate::binding::copy_topology_labels;
-use crate::encoding::Encoded;
+use crate::encoding::{Encoded, json_of};
 use crate::errors::malformed;
 use crate::pod_header::outdates_digest;
 
 const STATUS: Option<Subresource> = Some(Subresource::Status);
+/// Marks an entry of the managed fields that stays as text, with its position in the stored list. It is never stored.
+const STORED_INDEX: &str = "~index";
 
 impl Component {
     pub async fn bind(&mut self, stored: &Object, node: &str) -> Result<Vec<Op>, Status> {
@@ -56,23 +59,13 @@ impl Component {
         merge: impl FnOnce(&Value) -> Option<Value>,
     ) -> Result<Vec<Op>, Status> {
         let bytes = stored.bytes();
-        let members = JsonMembers::parse(&bytes).map_err(malformed)?;
-        let old = members.value_without("spec").map_err(malformed)?;
+        let mut members =
+            JsonMembers::parse_nested(&bytes, &["metadata", "managedFields"]).map_err(malformed)?;
+        let old = with_only_status(members.value("status").map_err(malformed)?);
         let Some(status) = merge(&old["status"]) else {
             return Ok(Vec::new());
         };
-        // Managed fields are large, and the writer reads them from the old object.
-        let metadata: Map<_, _> = old["metadata"]
-            .as_object()
-            .into_iter()
-            .flatten()
-            .filter(|(field, _)| *field != "managedFields")
-            .map(|(field, value)| (field.clone(), value.clone()))
-            .collect();
-        let mut new = Value::Object(Map::from_iter([
-            ("metadata".to_owned(), metadata.into()),
-            ("status".to_owned(), status),
-        ]));
+        let mut new = with_only_status(status);
         pod::KIND.prepare_status(&mut new, &old);
         if let Some(schema) = pod::KIND.schema().field("status") {
             schema::complete(schema, &mut new["status"]);
@@ -97,9 +90,11 @@ impl Component {
             return self.update(&pod::KIND, stored, whole, STATUS).await;
         }
         let now = self.registry.timestamp();
-        FieldManager::new(&pod::KIND, self.actor.field_manager(), &now)
-            .with_subresource(STATUS)
-            .update_consuming(old, &mut new);
+        let writer = FieldManager::new(&pod::KIND, self.actor.field_manager(), &now)
+            .with_subresource(STATUS);
+        if let Some(metadata) = members.object_mut("metadata") {
+            record_status(writer, metadata, old, &mut new).map_err(malformed)?;
+        }
         Ok(encode_status(stored, members, &new)?.update(stored.revision))
     }
 
@@ -116,11 +111,12 @@ impl Component {
             &stored.key,
         );
         let bytes = stored.bytes();
-        let metadata = JsonMembers::parse(&bytes)
-            .and_then(|members| members.value("metadata"))
-            .map_err(malformed)?;
-        let partial = Value::Object(Map::from_iter([("metadata".to_owned(), metadata)]));
-        if self.admission.handles(&write) || !Meta::new(&partial).finalizers().is_empty() {
+        let mut members = JsonMembers::parse_nested(&bytes, &["metadata"]).map_err(malformed)?;
+        let has_finalizers = members
+            .object_mut("metadata")
+            .and_then(|metadata| metadata.text("finalizers"))
+            .is_some_and(|finalizers| !matches!(finalizers, b"[]" | b"null"));
+        if has_finalizers || self.admission.handles(&write) {
             let end_grace = |pod: &mut Value| {
                 drop(metadata_mut(pod).insert("deletionGracePeriodSeconds".into(), 0.into()))
             };
@@ -133,15 +129,79 @@ impl Component {
     }
 }
 
-/// Encodes a pod with the metadata and status of `new`. Of the metadata, only the managed fields may have changed.
+/// A pod with empty metadata and no spec. The rules for a status need no more, unless they reject it.
+fn with_only_status(status: Value) -> Value {
+    let mut pod = Map::new();
+    pod.insert("metadata".to_owned(), Map::new().into());
+    if !status.is_null() {
+        pod.insert("status".to_owned(), status);
+    }
+    pod.into()
+}
+
+/// Updates the managed fields in `metadata` for a change of the status from `old` to `new`.
+fn record_status(
+    writer: FieldManager<'_>,
+    metadata: &mut JsonMembers<'_>,
+    mut old: Value,
+    new: &mut Value,
+) -> serde_json::Result<()> {
+    let Some(entries) = metadata.list_mut("managedFields") else {
+        return Ok(());
+    };
+    let mut stored = std::mem::take(entries);
+    // Beyond the limit, the writer merges old entries, and needs all their fields.
+    let needs_all = stored.len() >= MAX_UPDATE_MANAGERS;
+    let decode = |(idx, entry): (usize, &JsonMembers<'_>)| {
+        if needs_all || concerns_status(entry) {
+            return entry.to_value();
+        }
+        // The writer only sorts or drops an entry without fields.
+        let mut outline = entry.value_without("fieldsV1")?;
+        outline[STORED_INDEX] = idx.into();
+        Ok(outline)
+    };
+    let decoded: serde_json::Result<Value> = stored.iter().enumerate().map(decode).collect();
+    old["metadata"]["managedFields"] = decoded?;
+    writer.update_consuming(old, new);
+    for entry in list(new, "/metadata/managedFields") {
+        let idx = entry[STORED_INDEX].as_u64();
+        entries.push(match idx.and_then(|idx| stored.get_mut(idx as usize)) {
+            Some(unchanged) => std::mem::take(unchanged),
+            None => members_of(entry),
+        });
+    }
+    if entries.is_empty() {
+        metadata.remove("managedFields");
+    }
+    Ok(())
+}
+
+/// Whether a status update may change an entry of the managed fields. It can be wrong only by saying yes.
+fn concerns_status(entry: &JsonMembers<'_>) -> bool {
+    let fields = entry
+        .text("fieldsV1")
+        .and_then(|it| str::from_utf8(it).ok());
+    // The writer also takes away the ownership of the managed fields themselves, which a client may have claimed.
+    entry.text("subresource").is_some()
+        || fields.is_none_or(|it| it.contains("f:status") || it.contains("f:managedFields"))
+}
+
+fn members_of(object: &Value) -> JsonMembers<'static> {
+    let mut members = JsonMembers::default();
+    for (name, value) in object.as_object().into_iter().flatten() {
+        members.set_text(name.clone(), json_of(value));
+    }
+    members
+}
+
+/// Encodes a pod with the status of `new`.
 fn encode_status(
     stored: &Object,
     mut members: JsonMembers<'_>,
     new: &Value,
 ) -> Result<Encoded, Status> {
-    for field in ["metadata", "status"] {
-        members.set(field, &new[field]).map_err(malformed)?;
-    }
+    members.set_text("status", json_of(&new["status"]));
     let mut header = stored.header.clone();
     for (path, value) in pod::KIND.fields(new) {
         if path.starts_with("status.") {

@@ -7,7 +7,7 @@ use kontiki_kinds::core::{event, namespace, pod};
 use kontiki_state::{Command, OpResult, Proposal, State};
 
 use super::*;
-use crate::testing::{component, create_op, ready};
+use crate::testing::{component, create_op, ready, update_op};
 
 struct Cluster(State);
 
@@ -156,6 +156,94 @@ fn partial_status_update_equals_a_full_one() {
         Some(Subresource::Status),
     ));
     assert_eq!(cluster.report(status).unwrap(), full.unwrap());
+}
+
+/// Adds entries to the pod's managed fields, as `(manager, apiVersion, fieldsV1)`.
+fn add_managers(cluster: &mut Cluster, managers: &[(String, &str, Value)]) {
+    let mut pod = cluster.pod().value();
+    let entries = pod["metadata"]["managedFields"].as_array_mut().unwrap();
+    entries.extend(managers.iter().map(|(manager, version, fields)| {
+        json!({"manager": manager, "operation": "Update", "apiVersion": version, "time": "2025-01-01T00:00:00Z",
+            "fieldsType": "FieldsV1", "fieldsV1": fields})
+    }));
+    cluster.apply(vec![update_op(&pod::KIND, cluster.pod().revision, pod)]);
+}
+
+#[test]
+fn partial_status_updates_change_managed_fields_like_full_ones() {
+    let label = json!({"f:metadata": {"f:labels": {"f:a": {}}}});
+    let phase = json!({"f:status": {"f:phase": {}}});
+    let both = json!({"f:spec": {"f:nodeName": {}}, "f:status": {"f:phase": {}}});
+    for n_others in 0..12 {
+        let mut cluster = Cluster::with_pod(valid_pod());
+        let mut managers = vec![
+            ("phase".to_owned(), "v1", phase.clone()),
+            ("both".to_owned(), "v1", both.clone()),
+            ("gone".to_owned(), "v0", label.clone()),
+        ];
+        managers.extend((0..n_others).map(|n| (format!("other-{n}"), "v1", label.clone())));
+        add_managers(&mut cluster, &managers);
+        for status in [
+            json!({"phase": "Running", "message": "a"}),
+            json!({"phase": "Running", "message": "b"}),
+            json!({"phase": "Failed"}),
+        ] {
+            let (mut agent, stored) = (cluster.agent(), cluster.pod());
+            let mut new = stored.value();
+            new["status"] = status.clone();
+            let full = ready(agent.update(&pod::KIND, &stored, new, Some(Subresource::Status)));
+            let partial = cluster.report(status).unwrap();
+            assert_eq!(partial, full.unwrap(), "{n_others}");
+            cluster.apply(partial);
+        }
+    }
+}
+
+#[test]
+fn update_has_the_same_result_without_decoding_the_stored_managed_fields() {
+    let mut cluster = Cluster::with_pod(valid_pod());
+    // The name of this manager is invalid, but stored already.
+    let label = json!({"f:metadata": {"f:labels": {"f:a": {}}}});
+    add_managers(&mut cluster, &[("m".repeat(129), "v1", label)]);
+    type Edit = fn(&mut Value);
+    let edits: [(Edit, usize); 4] = [
+        (|_| (), 0),
+        (|pod| pod["metadata"]["labels"]["a"] = "2".into(), 1),
+        (|pod| pod["status"]["phase"] = "Running".into(), 1),
+        (
+            |pod| {
+                _ = pod["metadata"]["managedFields"]
+                    .as_array_mut()
+                    .unwrap()
+                    .pop()
+            },
+            1,
+        ),
+    ];
+    for (edit, n_ops) in edits {
+        let mut new = cluster.pod().value();
+        edit(&mut new);
+        let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());
+        with_tree.admission = Arc::new(ExpectsManagedFields);
+        let [text, tree] = [&mut with_text, &mut with_tree].map(|writer| {
+            ready(writer.update(&pod::KIND, &cluster.pod(), new.clone(), None))
+                .map_err(|status| status.message)
+        });
+        assert_eq!(text, tree);
+        assert_eq!(text.unwrap().len(), n_ops);
+    }
+}
+
+#[test]
+fn delete_has_the_same_bytes_with_managed_fields_as_text() {
+    let cluster = Cluster::with_pod(valid_pod());
+    let (mut with_text, mut with_tree) = (cluster.agent(), cluster.agent());
+    with_tree.admission = Arc::new(ExpectsManagedFields);
+    let [text, tree] = [&mut with_text, &mut with_tree]
+        .map(|writer| ready(writer.delete(&pod::KIND, &cluster.pod(), None, None, |_| ())));
+    let ops = text.unwrap();
+    assert!(matches!(ops[..], [Op::Update { .. }]));
+    assert_eq!(ops, tree.unwrap());
 }
 
 #[test]

@@ -1,13 +1,53 @@
-//! Encodes a new object together with managed fields that are JSON text already.
+//! Decodes and encodes objects whose managed fields stay JSON text.
 
 use bytes::Bytes;
+use kontiki_apimachinery::json::{write_string, write_value};
 use kontiki_apimachinery::meta::Meta;
 use kontiki_scheme::managed_fields::ManagedFieldsJson;
+use kontiki_state::{JsonMembers, Object};
 use serde_json::Value;
 
-use super::{TYPICAL_OBJECT_BYTES, canonical_json, remove_unstored_metadata};
+use super::{TYPICAL_OBJECT_BYTES, canonical_json, json_of, remove_unstored_metadata};
 
-const INFALLIBLE: &str = "writing JSON to memory cannot fail";
+/// Decodes a stored object without `resourceVersion`, and leaves its managed fields as text.
+pub(crate) fn detach_managed_fields(
+    stored: &Object,
+) -> serde_json::Result<(Value, Option<ManagedFieldsJson>)> {
+    let bytes = stored.bytes();
+    let mut members = JsonMembers::parse_nested(&bytes, &["metadata"])?;
+    let entries = members.object_mut("metadata").and_then(|metadata| {
+        let json = metadata.text("managedFields")?.to_vec();
+        metadata.remove("managedFields");
+        Some(ManagedFieldsJson::stored(json))
+    });
+    Ok((members.to_value()?, entries))
+}
+
+/// Decodes a stored object whose managed fields are those of `new`, without the `fieldsV1` of each entry. These are half of a
+/// typical tree. Returns `None` if the managed fields differ.
+pub(crate) fn outline_like(stored: &Object, new: &Value) -> Option<Value> {
+    let sent = Meta::new(new).get("managedFields")?;
+    let bytes = stored.bytes();
+    let mut members = JsonMembers::parse_nested(&bytes, &["metadata"]).ok()?;
+    let metadata = members.object_mut("metadata")?;
+    if metadata.text("managedFields")? != json_of(sent) {
+        return None;
+    }
+    metadata.remove("managedFields");
+    let outline = |entry: &Value| {
+        let fields = entry.as_object()?.iter();
+        let kept = fields.filter(|(name, _)| *name != "fieldsV1");
+        Some(Value::Object(
+            kept.map(|(name, value)| (name.clone(), value.clone()))
+                .collect(),
+        ))
+    };
+    let entries: Option<Vec<Value>> = sent.as_array()?.iter().map(outline).collect();
+    let mut old = members.to_value().ok()?;
+    old["metadata"]["managedFields"] = entries?.into();
+    old["metadata"]["resourceVersion"] = stored.revision.to_string().into();
+    Some(old)
+}
 
 /// The bytes that `canonical_json` would give if `entries` were in the object's metadata.
 pub(super) fn canonical_json_with(mut object: Value, entries: &ManagedFieldsJson) -> Bytes {
@@ -25,32 +65,32 @@ pub(super) fn canonical_json_with(mut object: Value, entries: &ManagedFieldsJson
     json.into()
 }
 
-/// Writes the members of `object` in their order. The value of the member `name` comes from `write_value`.
+/// Writes the members of `object` in their order. The value of the member `name` comes from `write_member`.
 fn write_with_member(
     json: &mut Vec<u8>,
     object: &Value,
     name: &str,
-    write_value: impl FnOnce(&mut Vec<u8>),
+    write_member: impl FnOnce(&mut Vec<u8>),
 ) {
     let members = || object.as_object().into_iter().flatten();
     json.push(b'{');
     for (key, value) in members().take_while(|(key, _)| key.as_str() < name) {
         write_key(json, key);
-        serde_json::to_writer(&mut *json, value).expect(INFALLIBLE);
+        write_value(json, value);
         json.push(b',');
     }
     write_key(json, name);
-    write_value(json);
+    write_member(json);
     for (key, value) in members().skip_while(|(key, _)| key.as_str() <= name) {
         json.push(b',');
         write_key(json, key);
-        serde_json::to_writer(&mut *json, value).expect(INFALLIBLE);
+        write_value(json, value);
     }
     json.push(b'}');
 }
 
 fn write_key(json: &mut Vec<u8>, key: &str) {
-    serde_json::to_writer(&mut *json, key).expect(INFALLIBLE);
+    write_string(json, key);
     json.push(b':');
 }
 
@@ -82,7 +122,7 @@ mod tests {
             Schema::Object(object) => object
                 .fields
                 .iter()
-                .filter(|(name, _)| &***name != "managedFields")
+                .filter(|(name, _)| &**name != "managedFields")
                 .filter(|_| depth == 0 || random.below(2) == 0)
                 .map(|(name, field)| (name.to_string(), sample(&field.schema, random, depth + 1)))
                 .collect(),
