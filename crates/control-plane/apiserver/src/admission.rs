@@ -103,11 +103,22 @@ impl Effects {
     }
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Mutating,
+    Validating,
+}
+
 /// One step of admission.
 pub(crate) trait Plugin: Sync {
     /// The requests that it checks. Plugins that evaluate users' rules implement `handles` instead.
     fn matchers(&self) -> &'static [OperationMatcher] {
         &[]
+    }
+
+    /// The only phase in which it does anything. It saves the other phase the call of an expensive `handles`.
+    fn only_phase(&self) -> Option<Phase> {
+        None
     }
 
     /// Whether it checks this request. This is called for every write, so it must be cheap and must not look at the object.

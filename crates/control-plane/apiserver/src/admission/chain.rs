@@ -6,9 +6,9 @@ use kontiki_scheme::admission::Requester;
 use serde_json::Value;
 
 use super::{
-    Effects, Operation, Plugin, Request, certificates, claim_resize, external_ips, limit_ranger,
-    pod_security, pod_topology_labels, policies, resource_quota, route_warnings, service_account,
-    storage_in_use, trace_context, webhooks,
+    Effects, Operation, Phase, Plugin, Request, certificates, claim_resize, external_ips,
+    limit_ranger, pod_security, pod_topology_labels, policies, resource_quota, route_warnings,
+    service_account, storage_in_use, trace_context, webhooks,
 };
 use crate::request::{Context, Target, WriteOptions};
 use crate::server::ApiServer;
@@ -73,7 +73,7 @@ impl Request<'_> {
         effects: &mut Effects,
     ) -> Result<(), Status> {
         loop {
-            for (name, plugin) in self.plugins() {
+            for (name, plugin) in self.plugins(Some(Phase::Mutating)) {
                 let admitted = plugin.mutate(self, new, effects).await;
                 self.flush_annotations(effects);
                 admitted.inspect_err(|error| log_rejection(name, error))?;
@@ -105,7 +105,7 @@ impl Request<'_> {
         new: Option<&Value>,
         effects: &mut Effects,
     ) -> Result<(), Status> {
-        for (name, plugin) in self.plugins() {
+        for (name, plugin) in self.plugins(Some(Phase::Validating)) {
             let admitted = plugin.validate(self, new, effects).await;
             self.flush_annotations(effects);
             admitted.inspect_err(|error| log_rejection(name, error))?;
@@ -128,14 +128,15 @@ impl Request<'_> {
     }
 
     pub(super) fn is_handled(&self) -> bool {
-        self.plugins().next().is_some()
+        self.plugins(None).next().is_some()
     }
 
     /// The plugins that handle this request. Those that are skipped share one snapshot. After a plugin has run, the search goes on
     /// with a new one: the plugin may have waited for this replica to catch up, and later ones must see what has arrived.
-    fn plugins(&self) -> HandlingPlugins<'_> {
+    fn plugins(&self, phase: Option<Phase>) -> HandlingPlugins<'_> {
         HandlingPlugins {
             request: self,
+            phase,
             remaining: PLUGINS.iter(),
         }
     }
@@ -143,6 +144,8 @@ impl Request<'_> {
 
 struct HandlingPlugins<'a> {
     request: &'a Request<'a>,
+    /// `None` for the plugins of both phases.
+    phase: Option<Phase>,
     remaining: std::slice::Iter<'static, (&'static str, &'static dyn Plugin)>,
 }
 
@@ -152,8 +155,13 @@ impl Iterator for HandlingPlugins<'_> {
     fn next(&mut self) -> Option<Self::Item> {
         let request = self.request;
         let snapshot = request.server.store().snapshot();
+        let phase = self.phase;
+        let takes_part = |plugin: &dyn Plugin| {
+            let phases = plugin.only_phase().zip(phase);
+            phases.is_none_or(|(own, current)| own == current)
+        };
         self.remaining
-            .find(|(_, plugin)| plugin.handles(request, &snapshot))
+            .find(|(_, plugin)| takes_part(*plugin) && plugin.handles(request, &snapshot))
             .copied()
     }
 }

@@ -13,7 +13,7 @@ use kontiki_scheme::kind::Subresource;
 use kontiki_state::Snapshot;
 use serde_json::Value;
 
-use super::{Effects, Operation, Plugin, Request};
+use super::{Effects, Operation, Phase, Plugin, Request};
 use crate::authz::rbac::aggregate_errors;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
@@ -35,6 +35,10 @@ const TEMPLATES: [(&ResourceId, &str); 8] = [
 pub(super) struct PodSecurity;
 
 impl Plugin for PodSecurity {
+    fn only_phase(&self) -> Option<Phase> {
+        Some(Phase::Validating)
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         if !matches!(request.operation, Operation::Create | Operation::Update) {
             return false;

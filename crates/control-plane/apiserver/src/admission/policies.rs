@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use super::expressions::VariableSource;
 use super::matching::{self, name_of};
 use super::review::Versioned;
-use super::{Effects, Plugin, Request};
+use super::{Effects, Phase, Plugin, Request};
 use crate::authz::forbidden_target;
 use crate::request::Target;
 
@@ -45,6 +45,10 @@ const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_
 pub(super) struct Policies;
 
 impl Plugin for Policies {
+    fn only_phase(&self) -> Option<Phase> {
+        Some(Phase::Validating)
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         snapshot.count(resources::VALIDATING_ADMISSION_POLICY_BINDINGS) > 0
             && !matching::is_exempt(request)

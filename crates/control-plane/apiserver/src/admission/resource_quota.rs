@@ -21,11 +21,15 @@ use kontiki_scheme::kind::Subresource;
 use kontiki_state::{Object, Op, Snapshot};
 use serde_json::{Value, json};
 
-use super::{Effects, Operation, Plugin, Request};
+use super::{Effects, Operation, Phase, Plugin, Request};
 
 pub(super) struct ResourceQuotas;
 
 impl Plugin for ResourceQuotas {
+    fn only_phase(&self) -> Option<Phase> {
+        Some(Phase::Validating)
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         let resource = request.target.kind.resource();
         let counts = match (request.operation, request.target.subresource) {

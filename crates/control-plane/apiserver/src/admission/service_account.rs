@@ -3,7 +3,7 @@
 
 mod secrets;
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures::FutureExt as _;
@@ -252,9 +252,15 @@ fn push(list: &mut Value, item: Value) {
 }
 
 fn token_volume(name: &str) -> Value {
-    // One literal: `json!` copies each value that is put into another.
+    // Copying a tree is faster than building it.
+    static VOLUME: LazyLock<Value> = LazyLock::new(unnamed_token_volume);
+    let mut volume = VOLUME.clone();
+    volume["name"] = name.into();
+    volume
+}
+
+fn unnamed_token_volume() -> Value {
     json!({
-        "name": name,
         "projected": {
             "defaultMode": 0o644,
             "sources": [

@@ -19,7 +19,7 @@ use kontiki_base::status::Status;
 use kontiki_state::Snapshot;
 use serde_json::Value;
 
-use super::{Effects, Operation, Plugin, Request, matching};
+use super::{Effects, Operation, Phase, Plugin, Request, matching};
 
 mod call;
 mod configuration;
@@ -118,6 +118,10 @@ async fn mutate(
 }
 
 impl Plugin for Validating {
+    fn only_phase(&self) -> Option<Phase> {
+        Some(Phase::Validating)
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         has_any(
             request,

@@ -41,16 +41,17 @@ impl Body {
         }
         let duplicates = RefCell::new(Vec::new());
         let n_objects = Cell::new(0);
-        let mut reader = serde_json::Deserializer::from_slice(bytes);
         let tree = ValueSeed {
             field_path: None,
             depth: 0,
             duplicates: &duplicates,
             n_objects: &n_objects,
         };
-        let value = tree
-            .deserialize(&mut reader)
-            .and_then(|value| reader.end().map(|()| value));
+        // One check of the whole text is faster than one for each string, but only the decoder tells where the error is.
+        let value = match str::from_utf8(bytes) {
+            Ok(text) => tree.read_all(serde_json::Deserializer::from_str(text)),
+            Err(_) => tree.read_all(serde_json::Deserializer::from_slice(bytes)),
+        };
         let value = value.map_err(|error| {
             Status::bad_request(format!("the object provided is unrecognized: {error}"))
         })?;
@@ -151,6 +152,14 @@ struct ValueSeed<'a> {
 }
 
 impl ValueSeed<'_> {
+    fn read_all<'de, R: serde_json::de::Read<'de>>(
+        self,
+        mut reader: serde_json::Deserializer<R>,
+    ) -> serde_json::Result<Value> {
+        let value = self.deserialize(&mut reader)?;
+        reader.end().map(|()| value)
+    }
+
     fn count_object<E: Error>(&self) -> Result<(), E> {
         self.n_objects.set(self.n_objects.get() + 1);
         if self.n_objects.get() > MAX_OBJECTS {

@@ -20,7 +20,7 @@ use serde_json::Value;
 use super::super::expressions::VariableSource;
 use super::super::reinvocation::Reinvocation;
 use super::super::review::Versioned;
-use super::super::{Effects, Plugin, Request, matching};
+use super::super::{Effects, Phase, Plugin, Request, matching};
 use super::binding::Binding;
 use super::params;
 use super::policy::Policy;
@@ -36,6 +36,10 @@ const MAX_REPORTED: usize = 20;
 pub(in crate::admission) struct MutatingPolicies;
 
 impl Plugin for MutatingPolicies {
+    fn only_phase(&self) -> Option<Phase> {
+        Some(Phase::Mutating)
+    }
+
     fn handles(&self, request: &Request<'_>, snapshot: &Snapshot) -> bool {
         snapshot.count(resources::MUTATING_ADMISSION_POLICY_BINDINGS) > 0
             && !matching::is_exempt(request)
