@@ -23,12 +23,15 @@ pub(crate) async fn handle(
     context: Context,
     request: Request,
 ) -> Response {
-    let line = (request.method().clone(), request.uri().clone());
-    let reparsed = match reparse_with_leader_kinds(state, parsed, &context, line).await {
-        Ok(reparsed) => reparsed,
-        Err(status) => return respond::status(&status),
-    };
-    let parsed = reparsed.as_ref().unwrap_or(parsed);
+    let mut reparsed = None;
+    if may_be_new_kind(parsed, request.uri()) {
+        let line = (request.method().clone(), request.uri().clone());
+        match Box::pin(reparse_with_leader_kinds(state, &context, line)).await {
+            Ok(found) => reparsed = found,
+            Err(status) => return respond::status(&status),
+        }
+    }
+    let parsed = reparsed.as_deref().unwrap_or(parsed);
     let result = match &parsed.route {
         Route::Resource(resource) => {
             resource::serve(state, resource, parsed, context, request).await
@@ -39,26 +42,25 @@ pub(crate) async fn handle(
     result.unwrap_or_else(|status| respond::status(&status))
 }
 
-/// An unknown path may belong to a CRD that was just created and that this replica has not applied yet. In that case, catches up
-/// with the leader and parses the request again. Returns `None` if that changes nothing.
-async fn reparse_with_leader_kinds(
-    state: &AppState,
-    parsed: &ParsedRequest,
-    context: &Context,
-    (method, uri): (Method, Uri),
-) -> Result<Option<ParsedRequest>, Status> {
-    let is_custom = uri.path().starts_with("/apis/");
+/// An unknown path may belong to a CRD that was just created and that this replica has not applied yet.
+fn may_be_new_kind(parsed: &ParsedRequest, uri: &Uri) -> bool {
     let is_not_found = match &parsed.route {
         Route::Unknown => true,
         Route::Invalid(status) => status.reason == Reason::NotFound,
         _ => false,
     };
-    if !is_custom || !is_not_found {
-        return Ok(None);
-    }
+    is_not_found && uri.path().starts_with("/apis/")
+}
+
+/// Catches up with the leader and parses the request again. Returns `None` if that changes nothing.
+async fn reparse_with_leader_kinds(
+    state: &AppState,
+    context: &Context,
+    (method, uri): (Method, Uri),
+) -> Result<Option<Box<ParsedRequest>>, Status> {
     let before = state.api.kinds();
     let kinds = state.api.kinds_of_leader(context).await?;
-    Ok((!kinds.is_same(&before)).then(|| ParsedRequest::new(&kinds, &method, &uri)))
+    Ok((!kinds.is_same(&before)).then(|| Box::new(ParsedRequest::new(&kinds, &method, &uri))))
 }
 
 async fn serve_non_resource(

@@ -78,10 +78,8 @@ pub async fn serve(
     }
     let is_log = resource.target.subresource == Some(Subresource::Log);
     let is_stream = is_log || request.method() == Method::GET && is_watch(resource, &parsed.query);
-    let socket = match ReadOnlySocket::from_request(&mut request)
-        .filter(|_| is_stream)
-        .transpose()
-    {
+    let socket = is_stream.then(|| ReadOnlySocket::from_request(&mut request));
+    let socket = match socket.flatten().transpose() {
         Ok(socket) => socket,
         Err(rejected) => return Ok(rejected.into_response()),
     };

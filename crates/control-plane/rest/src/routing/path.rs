@@ -1,6 +1,8 @@
 //! Resolves URL paths to targets. The resources come from the list of kinds; only `namespaces` is special, because it is both a
 //! resource and the prefix of others.
 
+use std::borrow::Cow;
+
 use kontiki_apiserver::Target;
 use kontiki_base::status::{Details, Reason, Status};
 use kontiki_kinds::Kinds;
@@ -38,11 +40,11 @@ pub fn resolve(
     version: &str,
     rest: &[&str],
 ) -> Result<Resource, Status> {
-    let segments: Vec<String> = rest
+    let segments: Vec<Cow<'_, str>> = rest
         .iter()
         .map(|segment| urlencoded::decode(segment))
         .collect::<Result<_, _>>()?;
-    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let segments: Vec<&str> = segments.iter().map(Cow::as_ref).collect();
     let (watch, segments) = match segments.as_slice() {
         ["watch", rest @ ..] => (true, rest),
         rest => (false, rest),
@@ -98,10 +100,10 @@ fn target(kinds: &Kinds, group: &str, version: &str, segments: &[&str]) -> Optio
 }
 
 fn is_subresource_of(kinds: &Kinds, plural: &str, segment: &str) -> bool {
-    let Some(kind) = kinds.by_path("", "v1", plural) else {
-        return false;
-    };
-    Subresource::from_name(segment).is_some_and(|segment| kind.has_subresource(segment))
+    Subresource::from_name(segment).is_some_and(|subresource| {
+        let kind = kinds.by_path("", "v1", plural);
+        kind.is_some_and(|kind| kind.has_subresource(subresource))
+    })
 }
 
 /// Upstream's 404 for an unknown resource in a known group version.

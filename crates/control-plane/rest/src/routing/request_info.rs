@@ -32,7 +32,7 @@ fn request_info(method: &Method, path: &str, query: &Query) -> Result<RequestInf
     let segments: Vec<String> = path
         .trim_matches('/')
         .split('/')
-        .map(urlencoded::decode)
+        .map(|segment| urlencoded::decode(segment).map(String::from))
         .collect::<Result<_, _>>()?;
     let mut info = RequestInfo::default();
     let prefix_len = match segments[0].as_str() {

@@ -6,7 +6,10 @@ use kontiki_base::status::Status;
 use percent_encoding::percent_decode_str;
 
 /// Decodes one path segment. Fails with 400 on malformed escapes and on bytes that are not UTF-8.
-pub fn decode(text: &str) -> Result<String, Status> {
+pub fn decode(text: &str) -> Result<Cow<'_, str>, Status> {
+    if !text.contains('%') {
+        return Ok(text.into());
+    }
     // `percent_decode_str` passes malformed escapes through, but Go rejects them.
     let starts_with_hex = |rest: &str| matches!(rest.as_bytes(), [high, low, ..] if high.is_ascii_hexdigit() && low.is_ascii_hexdigit());
     if !text.split('%').skip(1).all(starts_with_hex) {
@@ -14,7 +17,6 @@ pub fn decode(text: &str) -> Result<String, Status> {
     }
     percent_decode_str(text)
         .decode_utf8()
-        .map(Cow::into_owned)
         .map_err(|_| invalid_escape())
 }
 
@@ -26,7 +28,7 @@ pub fn pairs(query: &str) -> Result<Vec<(String, String)>, Status> {
         .map(|part| {
             let part = part.replace('+', " ");
             let (key, value) = part.split_once('=').unwrap_or((&part, ""));
-            Ok((decode(key)?, decode(value)?))
+            Ok((decode(key)?.into_owned(), decode(value)?.into_owned()))
         })
         .collect()
 }

@@ -6,6 +6,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::stream::{BoxStream, StreamExt as _};
 use http::Method;
+use http::header::UPGRADE;
 use hyper::upgrade::OnUpgrade;
 use kontiki_streaming::read_only::{self, Message};
 
@@ -29,7 +30,8 @@ impl ReadOnlySocket {
     /// Returns `None` if the request does not ask for a WebSocket.
     pub fn from_request(request: &mut Request) -> Option<Result<Self, Rejection>> {
         let (method, headers) = (request.method(), request.headers());
-        if *method != Method::GET {
+        // Without the header, `parse` would render a rejection that nobody reads.
+        if *method != Method::GET || !headers.contains_key(UPGRADE) {
             return None;
         }
         match upgrade::parse(method, headers) {
