@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::future::BoxFuture;
 use kontiki_base::metrics::{FAMILIES, Histogram};
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_base::{limits, trace};
+use kontiki_base::trace;
 use kontiki_replication::{
     CallError, CallHandler, CallStream, Lane, Leadership, Member, ProposeError, ReadError,
     ReplicaId,
@@ -18,7 +18,7 @@ use kontiki_replication::{
 use kontiki_state::{OpResult, Proposal, Revision, Store};
 use kontiki_storage::{KEYRING_FILE, archive};
 use openraft::async_runtime::watch::WatchReceiver;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::disk::{Disk, files};
@@ -64,7 +64,7 @@ pub struct Status {
 #[derive(Clone)]
 pub struct Consensus {
     pub(crate) replica: Arc<Replica>,
-    readers: mpsc::Sender<reads::Reader>,
+    readers: reads::queue::Sender,
     keys: Option<Arc<Keys>>,
     peer_address: Option<SocketAddr>,
     addresses: Addresses,
@@ -206,14 +206,7 @@ impl Consensus {
 
     /// Returns once this replica has applied everything that was committed before the call.
     pub async fn read_barrier(&self) -> Result<(), ReadError> {
-        let deadline = Instant::now() + limits::READ_TIMEOUT;
-        let (response, response_rx) = oneshot::channel();
-        let reader = reads::Reader { deadline, response };
-        self.readers
-            .send(reader)
-            .await
-            .map_err(|_| ReadError::Stopping)?;
-        response_rx.await.unwrap_or(Err(ReadError::Stopping))
+        self.readers.read().await
     }
 
     /// Waits until this replica has applied a revision.

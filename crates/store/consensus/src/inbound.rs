@@ -138,7 +138,7 @@ async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Reques
         RequestKind::Propose => forward::accept(replica, from, request.payload)
             .await
             .map_err(refused),
-        RequestKind::ReadIndex => encode(reads::answer(replica, from, payload).await),
+        RequestKind::ReadIndex => Ok(reads::answer(replica, from, payload).await),
         RequestKind::ChangeMembership => {
             let change: Change = types::decode(payload).map_err(refused)?;
             let is_leader = replica.leadership.borrow().leader == Some(replica.config.replica_id);

@@ -5,7 +5,7 @@
 //! applied an entry of a later term without seeing the proposal knows that it can safely propose it again (see `replica`).
 
 pub(crate) mod forward;
-mod pacer;
+pub(crate) mod pacer;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -35,7 +35,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 const QUORUM_LOSS_LEASES: u64 = 3;
 
 /// A running replica and the queue of its readers.
-type Started = (Arc<Replica>, mpsc::Sender<reads::Reader>);
+type Started = (Arc<Replica>, reads::queue::Sender);
 
 /// Starts Raft on an opened disk, and the replica's tasks. The future is boxed, because otherwise every crate that awaits it
 /// would compile all of Raft again.
@@ -75,7 +75,7 @@ async fn start(
     let raft = Raft::new(id, Arc::new(raft_config), network, raft_log, machine).await;
     let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
     metrics.get_or_init(|| raft.server_metrics());
-    let (readers, waiting_readers) = mpsc::channel(reads::QUEUE);
+    let (readers, waiting_readers) = reads::queue::channel();
     let (forwards, to_forward) = mpsc::channel(forward::QUEUE);
     let (broken, broken_connections) = mpsc::channel(fast_failover::QUEUE);
     let replica = Arc::new(Replica {
@@ -107,7 +107,7 @@ async fn start(
 
 fn start_tasks(
     replica: &Arc<Replica>,
-    readers: mpsc::Receiver<reads::Reader>,
+    readers: reads::queue::Receiver,
     to_forward: mpsc::Receiver<forward::Item>,
     broken_connections: mpsc::Receiver<ReplicaId>,
 ) {

@@ -32,7 +32,7 @@ pub enum RequestKind {
     TransferLeader,
     /// Proposals forwarded to the leader.
     Propose,
-    /// Asks the leader for a read index.
+    /// Asks the leader for a read index, or a follower for its term.
     ReadIndex,
     /// A membership change forwarded to the leader.
     ChangeMembership,

@@ -238,6 +238,34 @@ async fn request_for_a_read_index_confirms_the_leader_only_in_its_term_and_from_
     network.cut.write().clear();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_answers_a_request_for_a_read_index_with_its_term() {
+    let (cluster, _network, leader, others) = start().await;
+    let term = cluster.get(leader).leadership().borrow().term;
+    let request = Request {
+        kind: RequestKind::ReadIndex,
+        payload: postcard::to_stdvec(&term).unwrap().into(),
+    };
+    let follower = cluster.get(others[0]).inbound();
+    let response = follower.request(leader, request).await.unwrap();
+    let answer: (Option<u64>, u64) = postcard::from_bytes(&response).unwrap();
+    assert_eq!(answer, (None, term));
+    let for_older_versions: Option<u64> = postcard::from_bytes(&response).unwrap();
+    assert_eq!(for_older_versions, None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn leader_serves_reads_whichever_follower_is_silent() {
+    let (cluster, network, leader, others) = start().await;
+    for silent in others {
+        *network.cut.write() = HashSet::from([(silent, leader)]);
+        for _ in 0..3 {
+            cluster.get(leader).read_barrier().await.unwrap();
+        }
+    }
+    network.cut.write().clear();
+}
+
 async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let polling = async {
         while !condition() {

@@ -6,6 +6,8 @@
 //! Up to three writers never wait.
 //!
 //! Proposals in the lane of Events are not urgent and do not count as writes. They wait for a batch of writes to take them along.
+//!
+//! Rounds of reads are paced in the same way, with readers in place of writers.
 
 use std::time::Duration;
 
@@ -22,7 +24,7 @@ const IDLE_AFTER: Duration = Duration::from_millis(20);
 
 /// The proposals that wait for a batch.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Backlog {
+pub(crate) struct Backlog {
     pub writes: usize,
     pub events: usize,
     pub bytes: usize,
@@ -30,19 +32,19 @@ pub(super) struct Backlog {
 
 impl Backlog {
     /// Whether there is no reason to wait for more, given the number of writes that a batch should have.
-    pub(super) fn is_enough(&self, wanted: usize) -> bool {
+    pub(crate) fn is_enough(&self, wanted: usize) -> bool {
         self.writes >= wanted.max(1) || self.bytes >= limits::ENTRY_SOFT_BYTES
     }
 }
 
 /// The number of writes among proposals in these lanes.
-pub(super) fn count_writes(lanes: impl Iterator<Item = Lane>) -> usize {
+pub(crate) fn count_writes(lanes: impl Iterator<Item = Lane>) -> usize {
     lanes.filter(|lane| *lane != Lane::Events).count()
 }
 
 /// What to do with a backlog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pace {
+pub(crate) enum Pace {
     /// There is nothing to send.
     Idle,
     /// Ask again at this time, or when the backlog has grown.
@@ -51,7 +53,7 @@ pub(super) enum Pace {
 }
 
 #[derive(Default)]
-pub(super) struct Pacer {
+pub(crate) struct Pacer {
     /// The estimated number of concurrent writers.
     writers: usize,
     /// Writes that were sent and are not answered yet.
@@ -63,11 +65,11 @@ pub(super) struct Pacer {
 
 impl Pacer {
     /// The number of writes that a batch waits for.
-    pub(super) fn wanted(&self) -> usize {
+    pub(crate) fn wanted(&self) -> usize {
         self.writers / 2
     }
 
-    pub(super) fn pace(&mut self, backlog: Backlog, now: Instant) -> Pace {
+    pub(crate) fn pace(&mut self, backlog: Backlog, now: Instant) -> Pace {
         if backlog.writes + backlog.events == 0 {
             self.deadline = None;
             return Pace::Idle;
@@ -95,16 +97,16 @@ impl Pacer {
     }
 
     /// Counts the writers. `pace` does this too, but cannot be called while no batch may leave.
-    pub(super) fn observe(&mut self, backlog: Backlog) {
+    pub(crate) fn observe(&mut self, backlog: Backlog) {
         self.writers = self.writers.max(self.in_flight + backlog.writes);
     }
 
-    pub(super) fn sent(&mut self, writes: usize) {
+    pub(crate) fn sent(&mut self, writes: usize) {
         self.in_flight += writes;
     }
 
     /// Records the answer to writes that were passed to `sent`.
-    pub(super) fn answered(&mut self, writes: usize, now: Instant) {
+    pub(crate) fn answered(&mut self, writes: usize, now: Instant) {
         self.in_flight -= writes;
         self.last_answer = Some(now);
     }
