@@ -104,6 +104,8 @@ pub(crate) struct Machine {
     membership: Membership,
     /// `membership`, encoded for storage.
     stored_membership: Bytes,
+    /// Compressed entries are expanded here. It is as large as the largest so far, which their format limits.
+    buffer: Vec<u8>,
 }
 
 impl Machine {
@@ -132,6 +134,7 @@ impl Machine {
                 applied,
                 membership,
                 stored_membership: meta.membership,
+                buffer: Vec::new(),
             },
             shared,
         ))
@@ -165,7 +168,8 @@ impl Machine {
                 Ok(None)
             }
             EntryPayload::Normal(data) => {
-                let command = Command::decode(data.command()).map_err(io::Error::other)?;
+                let command = Command::decode_with(data.command(), &mut self.buffer)
+                    .map_err(io::Error::other)?;
                 let size_bytes = command.size_bytes() as u64;
                 self.shared
                     .applied_bytes

@@ -7,7 +7,7 @@
 pub(crate) mod forward;
 pub(crate) mod pacer;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -18,8 +18,9 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 use kontiki_base::limits;
 use kontiki_base::metrics::METRICS;
+use kontiki_base::resources::ResourceId;
 use kontiki_replication::Lane;
-use kontiki_state::{Term, format};
+use kontiki_state::{DecodeError, Proposal, Term, format};
 use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use pacer::{Backlog, Pace, Pacer, count_writes};
@@ -58,9 +59,34 @@ pub(crate) enum Outcome {
     DiskFull,
 }
 
+/// An encoded proposal. It keeps the resources that it names, so that its batch need not be decoded to be compressed.
+#[derive(Clone)]
+pub(crate) struct EncodedProposal {
+    bytes: Bytes,
+    resources: Vec<ResourceId>,
+}
+
+impl EncodedProposal {
+    pub(crate) fn new(proposal: &Proposal) -> Self {
+        Self {
+            bytes: proposal.encode().into(),
+            resources: proposal.resources(),
+        }
+    }
+
+    /// Checks the bytes of a forwarded proposal, because every replica must be able to read what enters the log.
+    fn check(bytes: Bytes) -> Result<Self, DecodeError> {
+        let resources = Proposal::decode(&bytes)?.resources();
+        Ok(Self { bytes, resources })
+    }
+
+    pub(crate) fn bytes(&self) -> &Bytes {
+        &self.bytes
+    }
+}
+
 struct Item {
-    /// An encoded `Proposal`.
-    proposal: Bytes,
+    proposal: EncodedProposal,
     lane: Lane,
     term: Term,
     outcome: oneshot::Sender<Outcome>,
@@ -89,9 +115,9 @@ impl Lanes {
         &self,
         lane: Lane,
         term: Term,
-        proposal: Bytes,
+        proposal: EncodedProposal,
     ) -> Result<oneshot::Receiver<Outcome>, Outcome> {
-        let size_bytes = proposal.len();
+        let size_bytes = proposal.bytes.len();
         let mut lanes = self.lanes.lock();
         let queue = &mut lanes[lane as usize];
         if queue.items.len() >= limits::LANE_PROPOSALS
@@ -150,16 +176,16 @@ impl Queue {
     fn take(&mut self, batch: &mut Vec<Item>, bytes: &mut usize, limit: usize) {
         while *bytes < limit && batch.len() < BATCH_PROPOSALS {
             // Each lane may exceed its share by one proposal, but all lanes together may exceed the size of a batch only once.
-            let fits = |item: &mut Item| *bytes + item.proposal.len() <= BATCH_BYTES;
+            let fits = |item: &mut Item| *bytes + item.proposal.bytes.len() <= BATCH_BYTES;
             let Some(item) = self.items.pop_front_if(fits) else {
                 return;
             };
-            self.bytes -= item.proposal.len();
+            self.bytes -= item.proposal.bytes.len();
             // The caller has stopped waiting, and the proposal was never in the log, so it can be dropped.
             if item.outcome.is_closed() {
                 continue;
             }
-            *bytes += item.proposal.len();
+            *bytes += item.proposal.bytes.len();
             batch.push(item);
         }
     }
@@ -216,10 +242,11 @@ async fn submit(
     batch: Vec<Item>,
 ) -> impl Future<Output = ()> + Send + use<> {
     let term = batch.iter().map(|item| item.term).max().unwrap_or_default();
-    let (mut proposals, mut waiting) = (Vec::new(), Vec::new());
+    let (mut proposals, mut resources, mut waiting) = (Vec::new(), BTreeSet::new(), Vec::new());
     for item in batch {
         if item.term == term {
-            proposals.push(item.proposal);
+            proposals.push(item.proposal.bytes);
+            resources.extend(item.proposal.resources);
             waiting.push(item.outcome);
         } else {
             let _ = item.outcome.send(Outcome::NotProposed);
@@ -227,7 +254,7 @@ async fn submit(
     }
     let mut data = EntryData::batch(&proposals);
     if machine.store.snapshot().format() >= format::COMPRESSION {
-        data = data.compressed(machine.encryptor.resources());
+        data = data.compressed(&resources, machine.encryptor.resources());
     }
     let (responder, result) = ProgressResponder::complete_only();
     let write = raft.write(data).responder(responder).with_leader(term);
@@ -252,17 +279,30 @@ async fn submit(
 
 #[cfg(test)]
 mod tests {
-    use kontiki_base::resources::ResourceId;
-    use kontiki_state::{Key, Op, Precondition, Proposal};
+    use kontiki_state::{Key, Op, Precondition};
 
     use super::*;
 
-    fn proposal(resource: &str, bytes: usize) -> Bytes {
+    fn proposal(resource: &str, bytes: usize) -> EncodedProposal {
         let key = Key::new(ResourceId::new(resource), "", "x".repeat(bytes));
         let pre = Precondition::NONE;
         let proposal = Proposal::batch(vec![Op::Delete { key, pre }]);
         proposal.check_limits().unwrap();
-        proposal.encode().into()
+        EncodedProposal::new(&proposal)
+    }
+
+    #[test]
+    fn local_and_forwarded_proposals_name_every_resource() {
+        let names = ["pods", "secrets", "widgets.example.com", "pods"];
+        let delete = |name: &str| Op::Delete {
+            key: Key::new(ResourceId::new(name), "", "x"),
+            pre: Precondition::NONE,
+        };
+        let local = EncodedProposal::new(&Proposal::batch(names.map(delete).into()));
+        let forwarded = EncodedProposal::check(local.bytes.clone()).unwrap();
+        assert_eq!(local.resources, names.map(ResourceId::new));
+        assert_eq!(forwarded.resources, local.resources);
+        assert!(EncodedProposal::check(local.bytes.slice(..5)).is_err());
     }
 
     #[test]
@@ -281,7 +321,9 @@ mod tests {
         let batch = lanes.take();
         let count = |lane: Lane| {
             let name = format!("{lane:?}");
-            let proposals = batch.iter().map(|item| Proposal::decode(&item.proposal));
+            let proposals = batch
+                .iter()
+                .map(|item| Proposal::decode(&item.proposal.bytes));
             proposals
                 .filter(|item| *item.as_ref().unwrap().ops[0].key().resource == *name)
                 .count()
@@ -291,7 +333,7 @@ mod tests {
             counts[0] > counts[1] && counts[1] > counts[2] && counts[2] > 0,
             "{counts:?}"
         );
-        let bytes: usize = batch.iter().map(|item| item.proposal.len()).sum();
+        let bytes: usize = batch.iter().map(|item| item.proposal.bytes.len()).sum();
         let soft = limits::ENTRY_SOFT_BYTES;
         assert!((soft..soft + 2000).contains(&bytes));
     }
@@ -318,7 +360,11 @@ mod tests {
             outcomes.push(lanes.push(lane, 1, largest).unwrap());
         }
         for _ in &outcomes {
-            let proposals: Vec<_> = lanes.take().into_iter().map(|item| item.proposal).collect();
+            let proposals: Vec<_> = lanes
+                .take()
+                .into_iter()
+                .map(|item| item.proposal.bytes)
+                .collect();
             assert_eq!(proposals.len(), 1);
             assert!(EntryData::batch(&proposals).command().len() <= BATCH_BYTES);
         }

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
 use kontiki_base::backoff::Backoff;
 use kontiki_base::{limits, trace};
 use kontiki_replication::{CallHandler, Lane, Leadership, ProposeError, ReadError, ReplicaId};
@@ -20,7 +19,7 @@ use crate::disk::LogStorage;
 use crate::disk::files::Files;
 use crate::machine::{self, Progress, Waiter};
 use crate::network::AwaitedCommits;
-use crate::proposer::{Lanes, Outcome, forward};
+use crate::proposer::{EncodedProposal, Lanes, Outcome, forward};
 use crate::runtime::random::ThreadRandom;
 use crate::runtime::watch;
 use crate::transport::{Peer, Transport};
@@ -75,7 +74,7 @@ impl Replica {
         proposal.id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let deadline = Instant::now() + limits::PROPOSAL_TIMEOUT;
         let mut waiter = self.machine.waiters.register(proposal.id);
-        let encoded = Bytes::from(proposal.encode());
+        let encoded = EncodedProposal::new(&proposal);
         drop(proposal);
         let mut backoff = RETRY;
         loop {
@@ -107,7 +106,7 @@ impl Replica {
     async fn attempt(
         &self,
         (term, leader): (Term, ReplicaId),
-        proposal: &Bytes,
+        proposal: &EncodedProposal,
         lane: Lane,
         waiter: &mut Waiter,
         deadline: Instant,
@@ -158,7 +157,7 @@ impl Replica {
         &self,
         term: Term,
         leader: ReplicaId,
-        proposal: &Bytes,
+        proposal: &EncodedProposal,
         lane: Lane,
         deadline: Instant,
     ) -> Outcome {
@@ -171,7 +170,7 @@ impl Replica {
             leader,
             lane,
             deadline,
-            proposal: proposal.clone(),
+            proposal: proposal.bytes().clone(),
             outcome: sender,
             trace: trace::traceparent(),
         };
@@ -182,7 +181,12 @@ impl Replica {
     }
 
     /// Accepts a proposal for the log, if this replica is the leader of that term.
-    pub(crate) async fn accept(&self, term: Term, lane: Lane, proposal: Bytes) -> Outcome {
+    pub(crate) async fn accept(
+        &self,
+        term: Term,
+        lane: Lane,
+        proposal: EncodedProposal,
+    ) -> Outcome {
         let leadership = *self.leadership.borrow();
         if leadership.term != term || leadership.leader != Some(self.config.replica_id) {
             return Outcome::NotProposed;

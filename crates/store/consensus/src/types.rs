@@ -3,9 +3,11 @@
 //! Leader ids are openraft's standard ones, which allow at most one leader per term. So the term alone is enough to fence
 //! writes of a former leader.
 
+use std::collections::BTreeSet;
 use std::{fmt, io};
 
 use bytes::Bytes;
+use kontiki_base::resources::ResourceId;
 use kontiki_replication::{Member, ReplicaId};
 use kontiki_state::Command;
 use kontiki_state::resource_set::ResourceSet;
@@ -55,8 +57,13 @@ impl EntryData {
     }
 
     /// The same command compressed, unless `Command::compress` declines.
-    pub(crate) fn compressed(self, encrypted: &ResourceSet) -> Self {
-        Command::compress(self.command(), encrypted, HEADER_BYTES).map_or(self, Self::with_header)
+    pub(crate) fn compressed(
+        self,
+        resources: &BTreeSet<ResourceId>,
+        encrypted: &ResourceSet,
+    ) -> Self {
+        Command::compress(self.command(), resources, encrypted, HEADER_BYTES)
+            .map_or(self, Self::with_header)
     }
 
     /// Writes the header in front of a command that begins at `HEADER_BYTES`.
@@ -227,7 +234,7 @@ pub(crate) fn encode_append(request: &AppendEntriesRequest<TypeConfig>) -> Vec<u
 /// A membership with a single voter, in effect since the given entry.
 pub(crate) fn single_voter(id: ReplicaId, node: PeerNode, since: storage::LogId) -> Membership {
     let nodes = std::collections::BTreeMap::from([(id, node)]);
-    let voters = vec![std::collections::BTreeSet::from([id])];
+    let voters = vec![BTreeSet::from([id])];
     let membership = openraft::Membership::new(voters, nodes).expect("one voter with its node");
     StoredMembership::new(Some(log_id(since)), membership)
 }
@@ -243,7 +250,7 @@ pub(crate) fn stored_membership(bytes: &[u8]) -> io::Result<Membership> {
 /// Converts a membership to members, without `leader` and `matched_index`.
 pub(crate) fn members(stored: &Membership) -> Vec<Member> {
     let membership = stored.membership();
-    let voters: std::collections::BTreeSet<ReplicaId> = membership.voter_ids().collect();
+    let voters: BTreeSet<ReplicaId> = membership.voter_ids().collect();
     let member = |(id, node): (&ReplicaId, &PeerNode)| Member {
         id: *id,
         name: node.name.clone(),

@@ -165,6 +165,17 @@ impl Proposal {
         self
     }
 
+    /// The resources of all operations. The result may contain repetitions.
+    pub fn resources(&self) -> Vec<ResourceId> {
+        let mut resources = Vec::new();
+        for op in &self.ops {
+            if resources.last() != Some(&op.key().resource) {
+                resources.push(op.key().resource.clone());
+            }
+        }
+        resources
+    }
+
     /// An estimate of the encoded size.
     pub fn size_bytes(&self) -> usize {
         16 + self.ops.iter().map(Op::size_bytes).sum::<usize>()
@@ -276,8 +287,14 @@ impl Command {
     /// Decodes an entry, which may be compressed. The limits of proposals are not checked: what was committed must be applied,
     /// even if this version would not accept it.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
+        Self::decode_with(bytes, &mut Vec::new())
+    }
+
+    /// Like `decode`, but expands a compressed entry in a buffer that the caller reuses. Page faults in fresh memory would take
+    /// longer than expanding does.
+    pub fn decode_with(bytes: &[u8], buffer: &mut Vec<u8>) -> Result<Self, DecodeError> {
         match bytes.split_first() {
-            Some((&compressed::VERSION, body)) => wire::decode(&compressed::expand(body)?),
+            Some((&compressed::VERSION, body)) => wire::decode(compressed::expand(body, buffer)?),
             _ => wire::decode(bytes),
         }
     }

@@ -14,14 +14,14 @@ use futures::future::join_all;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_base::{limits, trace};
 use kontiki_replication::{Lane, ReplicaId};
-use kontiki_state::{Proposal, Term};
+use kontiki_state::Term;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
 use crate::proposer::pacer::{Backlog, Pace, Pacer, count_writes};
-use crate::proposer::{Outcome, wait};
+use crate::proposer::{EncodedProposal, Outcome, wait};
 use crate::replica::Replica;
 use crate::transport::{Request, RequestKind, TransportError};
 use crate::types;
@@ -185,15 +185,14 @@ pub(crate) async fn accept(
     let mut rest = &payload[..];
     let mut accepted = Vec::new();
     while let Some(forward) = types::take::<Forward>(&mut rest)? {
-        // Every replica must be able to read what enters the log.
-        Proposal::decode(&forward.proposal).map_err(std::io::Error::other)?;
+        let proposal = EncodedProposal::check(forward.proposal).map_err(std::io::Error::other)?;
         let lane = match forward.lane {
             0 => Lane::System,
             1 => Lane::User,
             _ => Lane::Events,
         };
         let limit = Duration::from_millis(forward.timeout_ms.into());
-        let accepting = replica.accept(forward.term, lane, forward.proposal);
+        let accepting = replica.accept(forward.term, lane, proposal);
         accepted.push(timeout(limit, accepting));
     }
     // The message may be much larger than the proposals that are still waiting, so free it now.

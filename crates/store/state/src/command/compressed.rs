@@ -6,7 +6,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_base::resources::SECRETS;
+use kontiki_base::resources::{ResourceId, SECRETS};
 use lz4_flex::block;
 use serde::{Deserialize, Serialize};
 
@@ -31,30 +31,26 @@ struct Head<'a> {
 
 impl Command {
     /// Compresses an encoded batch. The result begins with `prefix_bytes` bytes for the caller to fill, and may only be proposed
-    /// from [`format::COMPRESSION`](crate::format::COMPRESSION) on.
+    /// from [`format::COMPRESSION`](crate::format::COMPRESSION) on. `resources` must contain the
+    /// [`Proposal::resources`](super::Proposal::resources) of every proposal in it, or a log may fail to encrypt it.
     ///
     /// Returns `None` if it would not be smaller, and if the batch has a Secret or one of the `encrypted` resources: the length of
     /// the result would tell how much their values have in common with the rest of the batch.
     pub fn compress(
         encoded: &[u8],
+        resources: &BTreeSet<ResourceId>,
         encrypted: &ResourceSet,
         prefix_bytes: usize,
     ) -> Option<Vec<u8>> {
         if !(MIN_BYTES..=EXPANDED_BYTES).contains(&encoded.len()) {
             return None;
         }
-        let Command::Batch { proposals } = wire::decode(encoded).ok()? else {
-            return None;
-        };
-        let ops = proposals.iter().flat_map(|proposal| &proposal.ops);
-        let mut resources = BTreeSet::new();
-        resources.extend(ops.map(|op| op.key().resource.as_str()));
-        if resources.contains(SECRETS.as_str()) || resources.iter().any(|it| encrypted.contains(it))
-        {
+        let is_sensitive = |it: &ResourceId| it == SECRETS || encrypted.contains(it.as_str());
+        if resources.iter().any(is_sensitive) {
             return None;
         }
         let head = Head {
-            resources: resources.into_iter().collect(),
+            resources: resources.iter().map(ResourceId::as_str).collect(),
             expanded_bytes: encoded.len(),
         };
         let mut out = vec![0; prefix_bytes];
@@ -68,8 +64,8 @@ impl Command {
     }
 }
 
-/// Expands what follows the version byte to an encoded command.
-pub(super) fn expand(body: &[u8]) -> Result<Vec<u8>, DecodeError> {
+/// Expands what follows the version byte to an encoded command, at the beginning of `buffer`.
+pub(super) fn expand<'a>(body: &[u8], buffer: &'a mut Vec<u8>) -> Result<&'a [u8], DecodeError> {
     let (head, compressed) = postcard::take_from_bytes::<Head<'_>>(body)
         .map_err(|error| DecodeError::Malformed(error.to_string()))?;
     let size_bytes = head.expanded_bytes;
@@ -79,8 +75,11 @@ pub(super) fn expand(body: &[u8]) -> Result<Vec<u8>, DecodeError> {
             limit_bytes: EXPANDED_BYTES,
         });
     }
-    let mut encoded = vec![0; size_bytes];
-    let n_bytes = block::decompress_into(compressed, &mut encoded)
+    if buffer.len() < size_bytes {
+        *buffer = vec![0; size_bytes];
+    }
+    let encoded = &mut buffer[..size_bytes];
+    let n_bytes = block::decompress_into(compressed, encoded)
         .map_err(|error| DecodeError::Malformed(error.to_string()))?;
     if n_bytes != size_bytes {
         return Err(DecodeError::Malformed(format!(
@@ -96,7 +95,6 @@ mod tests {
 
     use bytes::Bytes;
     use kontiki_base::random::{Random, SeededRandom};
-    use kontiki_base::resources::ResourceId;
 
     use super::*;
     use crate::{Header, Key, Op, Proposal};
@@ -121,8 +119,15 @@ mod tests {
         ResourceSet::parse(&[name.to_owned()]).unwrap()
     }
 
+    fn resources(command: &Command) -> BTreeSet<ResourceId> {
+        let Command::Batch { proposals } = command else {
+            unreachable!("only batches are compressed")
+        };
+        proposals.iter().flat_map(Proposal::resources).collect()
+    }
+
     fn compress(command: &Command, encrypted: &ResourceSet) -> Option<Vec<u8>> {
-        Command::compress(&command.encode(), encrypted, 0)
+        Command::compress(&command.encode(), &resources(command), encrypted, 0)
     }
 
     #[test]
@@ -140,7 +145,8 @@ mod tests {
     fn batch_is_compressed_if_that_makes_it_smaller() {
         let command = batch(&["configmaps"]);
         let encoded = command.encode();
-        let compressed = Command::compress(&encoded, &ResourceSet::default(), 5).unwrap();
+        let (resources, encrypted) = (resources(&command), ResourceSet::default());
+        let compressed = Command::compress(&encoded, &resources, &encrypted, 5).unwrap();
         assert!(compressed.len() < encoded.len() / 4);
         assert_eq!(Command::decode(&compressed[5..]).unwrap(), command);
 
@@ -149,6 +155,16 @@ mod tests {
         for bytes in [vec![b'x'; 100], noise, vec![b'x'; EXPANDED_BYTES]] {
             let proposals = vec![create("pods", bytes)];
             assert!(compress(&Command::Batch { proposals }, &ResourceSet::NONE).is_none());
+        }
+    }
+
+    #[test]
+    fn reused_buffer_leaves_no_trace_in_the_next_command() {
+        let mut buffer = Vec::new();
+        for names in [&["pods"][..], &["configmaps", "services"], &["nodes"]] {
+            let command = batch(names);
+            let compressed = compress(&command, &ResourceSet::NONE).unwrap();
+            assert_eq!(Command::decode_with(&compressed, &mut buffer), Ok(command));
         }
     }
 
