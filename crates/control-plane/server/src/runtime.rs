@@ -7,17 +7,26 @@
 use anyhow::{Context as _, Result};
 use tokio::runtime::{Builder, Runtime};
 
-/// The controllers and the scheduler get one thread each. Raft keeps one running while the other applies a large entry.
-const THREADS: usize = 2;
+/// The controllers and the scheduler get one thread each.
+pub const CONTROL_THREADS: usize = 2;
+/// Up to this many cores, Raft has one thread.
+const FEW_CORES: usize = 2;
+
+/// With two threads, Raft replicates on one while the other applies a large entry. But they also wake each other several times
+/// for each write, which only pays if there are cores to spare.
+pub fn raft_threads() -> usize {
+    let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if n_cores <= FEW_CORES { 1 } else { 2 }
+}
 
 /// A tokio runtime that cancels its tasks when it is dropped.
 pub struct DedicatedRuntime(Option<Runtime>);
 
 impl DedicatedRuntime {
     /// `name` is the thread name, which tools such as `top` show.
-    pub fn start(name: &str) -> Result<Self> {
+    pub fn start(name: &str, n_threads: usize) -> Result<Self> {
         let runtime = Builder::new_multi_thread()
-            .worker_threads(THREADS)
+            .worker_threads(n_threads)
             .thread_name(name)
             .enable_all()
             .build();

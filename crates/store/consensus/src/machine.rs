@@ -22,6 +22,10 @@ use crate::types::{self, LogId, Membership, SnapshotMeta, TypeConfig};
 
 type RaftSnapshot = openraft::alias::SnapshotOf<TypeConfig, Snapshot>;
 
+/// After this many bytes of commands, applying lets other tasks run. Raft may have a single thread, and a replica that catches up
+/// must still answer heartbeats.
+const YIELD_BYTES: usize = 1 << 20;
+
 /// How far this replica has applied.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Progress {
@@ -106,6 +110,7 @@ pub(crate) struct Machine {
     stored_membership: Bytes,
     /// Compressed entries are expanded here. It is as large as the largest so far, which their format limits.
     buffer: Vec<u8>,
+    bytes_since_yield: usize,
 }
 
 impl Machine {
@@ -135,6 +140,7 @@ impl Machine {
                 membership,
                 stored_membership: meta.membership,
                 buffer: Vec::new(),
+                bytes_since_yield: 0,
             },
             shared,
         ))
@@ -170,10 +176,11 @@ impl Machine {
             EntryPayload::Normal(data) => {
                 let command = Command::decode_with(data.command(), &mut self.buffer)
                     .map_err(io::Error::other)?;
-                let size_bytes = command.size_bytes() as u64;
+                let size_bytes = command.size_bytes();
+                self.bytes_since_yield += size_bytes;
                 self.shared
                     .applied_bytes
-                    .fetch_add(size_bytes, Ordering::Relaxed);
+                    .fetch_add(size_bytes as u64, Ordering::Relaxed);
                 let ids = match &command {
                     Command::Batch { proposals } if !self.shared.waiters.is_empty() => {
                         proposals.iter().map(|proposal| proposal.id).collect()
@@ -205,6 +212,10 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let (mut changes, mut ids, mut responders) = (Vec::new(), Vec::new(), Vec::new());
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            if self.bytes_since_yield >= YIELD_BYTES {
+                self.bytes_since_yield = 0;
+                tokio::task::yield_now().await;
+            }
             if let Some((applied, waiting)) = self.apply_entry(entry.log_id, entry.payload)? {
                 ids.push(waiting);
                 changes.push(applied);

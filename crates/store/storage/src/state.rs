@@ -143,6 +143,19 @@ impl StateStore {
         }
     }
 
+    /// Like `apply`, but does nothing and returns false if that would have to wait for the disk.
+    pub fn try_apply(&self, applied: &[Applied], meta: &Meta) -> bool {
+        let Some(mut open) = self.0.open.try_lock() else {
+            return false;
+        };
+        if open.db.is_none() || open.pending.is_full() {
+            return false;
+        }
+        open.pending.add(applied, meta.clone());
+        open.meta = meta.clone();
+        true
+    }
+
     /// Makes all applied changes durable.
     pub fn flush(&self) {
         let _flushing = self.0.flushing.lock();

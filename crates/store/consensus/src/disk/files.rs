@@ -15,6 +15,7 @@ use kontiki_storage::{
     DataDir, Done, Encryptor, Entry, Error, Identity, IncomingSnapshot, LogId, LogStore, Manifest,
     Meta, SnapshotDir, StateStore, Vote,
 };
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::{
     Chunks, Disk, Host, LogStorage, Snapshot, SnapshotReceiver, StateStorage, StoredSnapshot,
@@ -84,6 +85,14 @@ fn shared(snapshot: SnapshotDir) -> Snapshot {
     Arc::new(snapshot)
 }
 
+/// Runs work that may wait for the disk. Raft may have a single thread, so another one takes over its other tasks meanwhile.
+fn may_block<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
+    }
+}
+
 impl LogStorage for LogStore {
     fn purged(&self) -> Option<LogId> {
         LogStore::purged(self)
@@ -140,15 +149,17 @@ impl LogStorage for LogStore {
 
 impl StateStorage for Files {
     fn meta(&self) -> Meta {
-        self.state.meta()
+        may_block(|| self.state.meta())
     }
 
     fn apply(&self, applied: &[Applied], meta: Meta) {
-        self.state.apply(applied, meta);
+        if !self.state.try_apply(applied, &meta) {
+            may_block(|| self.state.apply(applied, meta));
+        }
     }
 
     fn flush(&self) {
-        self.state.flush();
+        may_block(|| self.state.flush());
     }
 
     fn needed_from(&self) -> u64 {
@@ -216,5 +227,22 @@ impl Host for Files {
 
     fn abort(&self, reason: &str) {
         kontiki_base::task::abort(reason);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_base::task::{TaskKind, spawn};
+
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn tasks_run_while_the_only_thread_waits_for_the_disk() {
+        let waiting = spawn(TaskKind::Storage, async {
+            let (sender, receiver) = std::sync::mpsc::channel();
+            spawn(TaskKind::Peer, async move { sender.send(()).unwrap() });
+            may_block(|| receiver.recv_timeout(Duration::from_secs(60)))
+        });
+        assert_eq!(waiting.await.unwrap(), Ok(()));
     }
 }
