@@ -11,8 +11,8 @@ use lz4_flex::block;
 use serde::{Deserialize, Serialize};
 
 use super::Command;
+use crate::DecodeError;
 use crate::resource_set::ResourceSet;
-use crate::{DecodeError, wire};
 
 /// The version byte of a compressed command.
 pub(super) const VERSION: u8 = 3;
