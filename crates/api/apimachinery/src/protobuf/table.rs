@@ -12,6 +12,7 @@
 //! with string keys. `?` marks a field that Go's JSON includes even if it is zero (a pointer, or no `omitempty`).
 
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::field_index::FieldIndex;
 
@@ -45,6 +46,8 @@ pub(super) struct Message {
 
 #[derive(Debug)]
 pub(super) struct Field {
+    /// A small number that no other field has in this process.
+    pub id: usize,
     pub number: u32,
     /// The JSON name; empty for a message that JSON inlines.
     pub name: &'static str,
@@ -208,12 +211,15 @@ impl FieldSpec {
 
 /// Parses fields whose paths agree up to `depth`. Those that also agree in the next element form an embedded message.
 fn parse_fields(package: &'static str, specs: &[FieldSpec], depth: usize) -> Box<[Field]> {
+    static NEXT_ID: AtomicUsize = AtomicUsize::new(0);
     let groups = specs.chunk_by(|a, b| a.path[depth] == b.path[depth]);
     let fields = groups.map(|group| {
         let spec = &group[0];
+        let id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
         let number = spec.path[depth];
         if spec.path.len() > depth + 1 {
             return Field {
+                id,
                 number,
                 name: "",
                 label: Label::One,
@@ -222,6 +228,7 @@ fn parse_fields(package: &'static str, specs: &[FieldSpec], depth: usize) -> Box
             };
         }
         Field {
+            id,
             number,
             name: spec.name,
             label: spec.label,

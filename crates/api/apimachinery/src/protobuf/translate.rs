@@ -5,13 +5,17 @@
 //! none of these. The caller then takes the way through a tree, which is also the only source of error messages.
 //!
 //! JSON has its members in the order of their names, and a message in the order of their numbers. So fields are encoded as they
-//! come, and rearranged in the output when their message ends.
+//! come, and rearranged in the output when their message ends. Values that were translated recently are copied (`recent`).
 
+mod recent;
 mod scanner;
+
+use std::cell::RefCell;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
+use self::recent::RecentValues;
 use self::scanner::Scanner;
 use super::field_index::MAX_FIELDS;
 use super::table::{Content, Field, Label, Message};
@@ -20,6 +24,11 @@ use super::{Encoder, LIST_ITEMS, RAW, encode, special, timestamp, write_tail};
 
 /// Room for an envelope with the longest names of a type.
 const ENVELOPE_BYTES: usize = 128;
+
+thread_local! {
+    /// One for each thread, so that all lists and watches use it without a lock, and none needs memory of its own.
+    static RECENT: RefCell<RecentValues> = RefCell::default();
+}
 
 /// The input has to be encoded from a tree.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,29 +40,43 @@ pub fn translate(json: &[u8]) -> Option<Vec<u8>> {
     let json = str::from_utf8(json).ok()?;
     let (api_version, kind) = type_meta(json).ok()?;
     let encoder = Encoder::new(api_version, kind).ok()?;
-    let mut translator = Translator::new(json);
     let mut out = Vec::with_capacity(json.len() + ENVELOPE_BYTES);
     encoder.write_type(&mut out);
-    translator.root(encoder.message, RAW, &mut out).ok()?;
+    let n_type_members = translate_root(json, encoder.message, RAW, &mut out).ok()?;
     write_tail(&mut out);
     // A later duplicate would replace the type that `type_meta` has found.
-    (translator.n_type_members == 2).then_some(out)
+    (n_type_members == 2).then_some(out)
 }
 
 impl Encoder {
     /// Like [`Self::write_item`], for compact JSON. Returns the number of bytes that it has appended. As with [`translate()`],
     /// `None` means that the item has to be encoded from a tree; nothing is appended then.
     pub fn translate_item(&self, json: &[u8], out: &mut Vec<u8>) -> Option<usize> {
-        Translator::new(str::from_utf8(json).ok()?).item(self.message, out)
+        let start = out.len();
+        translate_root(str::from_utf8(json).ok()?, self.message, LIST_ITEMS, out).ok()?;
+        Some(out.len() - start)
     }
+}
 
-    /// The result of [`Self::translate_item`], at a lower cost. It overwrites `scratch`.
-    pub fn measure_item(&self, json: &[u8], scratch: &mut Vec<u8>) -> Option<usize> {
-        let mut translator = Translator::new(str::from_utf8(json).ok()?);
-        translator.needs_order = false;
-        scratch.clear();
-        translator.item(self.message, scratch)
-    }
+/// Appends the whole input as field `number`, or nothing. Returns the number of its members called `apiVersion` or `kind`.
+fn translate_root(
+    json: &str,
+    message: &'static Message,
+    number: u32,
+    out: &mut Vec<u8>,
+) -> Result<usize, Declined> {
+    RECENT.with_borrow_mut(|recent| {
+        let mut translator = Translator {
+            scanner: Scanner::new(json),
+            recent,
+            n_type_members: 0,
+        };
+        out.try_delimited(number, |out| {
+            translator.message(message, out)?;
+            translator.scanner.is_at_end().then_some(()).ok_or(Declined)
+        })?;
+        Ok(translator.n_type_members)
+    })
 }
 
 /// Finds `apiVersion` and `kind`, which are among the first members of most objects.
@@ -79,40 +102,12 @@ fn type_meta(json: &str) -> Result<(&str, &str), Declined> {
 
 struct Translator<'a> {
     scanner: Scanner<'a>,
-    /// False if only the length of the result matters.
-    needs_order: bool,
+    recent: &'a mut RecentValues,
     /// The number of members called `apiVersion` or `kind` in the outermost object.
     n_type_members: usize,
 }
 
-impl<'a> Translator<'a> {
-    fn new(json: &'a str) -> Self {
-        Self {
-            scanner: Scanner::new(json),
-            needs_order: true,
-            n_type_members: 0,
-        }
-    }
-
-    fn item(&mut self, message: &'static Message, out: &mut Vec<u8>) -> Option<usize> {
-        let start = out.len();
-        self.root(message, LIST_ITEMS, out).ok()?;
-        Some(out.len() - start)
-    }
-
-    /// Appends the whole input as field `number`, or nothing.
-    fn root(
-        &mut self,
-        message: &'static Message,
-        number: u32,
-        out: &mut Vec<u8>,
-    ) -> Result<(), Declined> {
-        out.try_delimited(number, |out| {
-            self.message(message, out)?;
-            self.scanner.is_at_end().then_some(()).ok_or(Declined)
-        })
-    }
-
+impl Translator<'_> {
     fn message(&mut self, message: &'static Message, out: &mut Vec<u8>) -> Result<(), Declined> {
         if !self.scanner.open(b'{', b'}')? {
             return Ok(());
@@ -135,7 +130,7 @@ impl<'a> Translator<'a> {
                 break;
             }
         }
-        if index.has_inlined || (self.needs_order && !encoded.is_sorted) {
+        if index.has_inlined || !encoded.is_sorted {
             let end = out.len();
             encoded.append_in_order(message.fields(), out);
             out.drain(encoded.base..end);
@@ -144,9 +139,34 @@ impl<'a> Translator<'a> {
     }
 
     fn field(&mut self, field: &'static Field, out: &mut Vec<u8>) -> Result<(), Declined> {
-        if self.scanner.peek()? == b'n' {
-            return self.scanner.literal("null");
+        match (self.scanner.peek()?, &field.content) {
+            (b'n', _) => self.scanner.literal("null"),
+            // No copies are kept of the data of Secrets.
+            (_, Content::Bytes) => self.read_field(field, out),
+            (b'{' | b'[', _) | (b'"', Content::Time) => self.copy_or_read_field(field, out),
+            _ => self.read_field(field, out),
         }
+    }
+
+    fn copy_or_read_field(
+        &mut self,
+        field: &'static Field,
+        out: &mut Vec<u8>,
+    ) -> Result<(), Declined> {
+        let (input, depth) = (self.scanner.rest(), self.scanner.depth());
+        if let Some(known) = self.recent.find(field, depth, input) {
+            out.extend_from_slice(&known.encoded);
+            self.scanner.skip_known(known.json.len());
+            return Ok(());
+        }
+        let start = out.len();
+        self.read_field(field, out)?;
+        let json = &input[..input.len() - self.scanner.rest().len()];
+        self.recent.insert(field, depth, json, &out[start..]);
+        Ok(())
+    }
+
+    fn read_field(&mut self, field: &'static Field, out: &mut Vec<u8>) -> Result<(), Declined> {
         match field.label {
             Label::One => self.value(field, field.number, out)?,
             Label::List => {

@@ -36,8 +36,9 @@ impl<'a> Scanner<'a> {
         self.position == self.json.len()
     }
 
+    /// The input that has not been read yet.
     #[inline]
-    fn rest(&self) -> &'a [u8] {
+    pub fn rest(&self) -> &'a [u8] {
         &self.json.as_bytes()[self.position..]
     }
 
@@ -45,6 +46,12 @@ impl<'a> Scanner<'a> {
     pub fn peek(&self) -> Result<u8, Declined> {
         let byte = self.json.as_bytes().get(self.position);
         byte.copied().ok_or(Declined)
+    }
+
+    /// Moves past a value that is known to come next, and to have this length.
+    #[inline]
+    pub fn skip_known(&mut self, n_bytes: usize) {
+        self.position += n_bytes;
     }
 
     /// Consumes `byte` if it comes next.

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::translate;
+use super::{RECENT, translate};
 use crate::protobuf::tests::sample_object;
 use crate::protobuf::{Encoder, encode, table};
 
@@ -23,7 +23,6 @@ fn assert_same(object: &Value) {
     let length = written.ok().map(|()| expected.len() - b"head".len());
     assert_eq!(encoder.translate_item(&json, &mut actual), length);
     assert_eq!(actual, expected, "{object}");
-    assert_eq!(encoder.measure_item(&json, &mut actual), length);
 }
 
 fn pod() -> Value {
@@ -116,6 +115,28 @@ fn damaged_json_is_declined_or_translates_like_its_tree() {
         }
     }
     assert!(n_translated > json.len(), "{n_translated}");
+}
+
+#[test]
+fn recent_values_are_copied_but_secrets_are_not_kept() {
+    let field = |kind: &str, name: &str| {
+        let index = table::root("v1", kind).unwrap().index();
+        index.find(name).unwrap().1
+    };
+    let secret =
+        json!({"apiVersion": "v1", "kind": "Secret", "data": {"password": "c2VjcmV0LXRleHQ="}});
+    let (spec, data) = (pod()["spec"].to_string(), secret["data"].to_string());
+    assert_same(&pod());
+    assert_same(&secret);
+    RECENT.with_borrow_mut(|recent| {
+        let mut is_kept = |field, json: &str| recent.find(field, 1, json.as_bytes()).is_some();
+        assert!(is_kept(field("Pod", "spec"), &spec));
+        assert!(!is_kept(field("Secret", "data"), &data));
+        recent.insert(field("Pod", "spec"), 1, spec.as_bytes(), b"copied");
+    });
+    let translated = translate(pod().to_string().as_bytes()).unwrap();
+    RECENT.take();
+    assert!(translated.windows(6).any(|it| it == b"copied"));
 }
 
 #[test]

@@ -124,12 +124,13 @@ impl ItemEncoder {
         }
     }
 
-    fn write(&mut self, object: &Object, out: &mut Vec<u8>) -> Result<(), Status> {
+    /// Appends an item. Returns its length.
+    fn write(&mut self, object: &Object, out: &mut Vec<u8>) -> Result<usize, Status> {
         self.load_json(object);
         let translated = self.item.translate_item(&self.json, out);
         let size_bytes = translated.map_or_else(|| self.write_from_tree(out), Ok)?;
         self.remember_size(object, size_bytes);
-        Ok(())
+        Ok(size_bytes)
     }
 
     /// Computes the encoded size of the items after the first `n_skipped`. Yields in between, because this may take seconds.
@@ -139,11 +140,8 @@ impl ItemEncoder {
             if let Some(size_bytes) = self.remembered_size(&object) {
                 n_bytes += size_bytes;
             } else {
-                self.load_json(&object);
-                let measured = self.item.measure_item(&self.json, &mut scratch);
-                let size_bytes = measured.map_or_else(|| self.write_from_tree(&mut scratch), Ok)?;
-                self.remember_size(&object, size_bytes);
-                n_bytes += size_bytes;
+                scratch.clear();
+                n_bytes += self.write(&object, &mut scratch)?;
                 read_since_yield += object.size_bytes();
             }
             if read_since_yield >= CHUNK_BYTES || index.is_multiple_of(OBJECTS_PER_YIELD) {
