@@ -110,25 +110,21 @@ impl Stream for Frames {
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let Self { events, encoder } = self.get_mut();
-        // A single event is held back in `single`, so that its shared frame can be sent without copying it.
-        let (mut single, mut batch) = (None, Vec::new());
-        while batch.len() < FLUSH_BYTES {
-            let event = match events.poll_next_unpin(context) {
-                Poll::Ready(Some(event)) => event,
-                Poll::Pending if single.is_none() && batch.is_empty() => return Poll::Pending,
+        let (mut frames, mut n_bytes) = (Vec::new(), 0);
+        while n_bytes < FLUSH_BYTES {
+            let frame = match events.poll_next_unpin(context) {
+                Poll::Ready(Some(event)) => encoder.frame(&event),
+                Poll::Pending if frames.is_empty() => return Poll::Pending,
                 Poll::Ready(None) | Poll::Pending => break,
             };
-            if let Some(first) = single.take() {
-                batch.extend_from_slice(&encoder.frame(&first));
-            } else if batch.is_empty() {
-                single = Some(event);
-                continue;
-            }
-            batch.extend_from_slice(&encoder.frame(&event));
+            n_bytes += frame.len();
+            frames.push(frame);
         }
-        Poll::Ready(match single {
-            Some(event) => Some(encoder.frame(&event)),
-            None => (!batch.is_empty()).then(|| batch.into()),
+        Poll::Ready(if frames.len() > 1 {
+            Some(frames.concat().into())
+        } else {
+            // A single frame is sent without copying it.
+            frames.pop()
         })
     }
 }
