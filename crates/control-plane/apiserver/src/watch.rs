@@ -2,6 +2,7 @@
 //! is in `verbs/watch.rs`.
 
 pub mod feed;
+pub(crate) mod pacer;
 pub(crate) mod reader;
 pub mod relay;
 
