@@ -11,7 +11,7 @@ const BLOCK_BYTES: usize = 64 << 10;
 const SYNC_PIECE_BYTES: u64 = 1 << 20;
 /// Number of files at which the state's files are merged. Only a start reads all files, and every merge writes its data again,
 /// so merges are rare.
-const STATE_FILES: i32 = 8;
+const STATE_FILES: i32 = 16;
 /// Cache for decompressed blocks. Small, because it only serves compactions and starts: objects are read from memory.
 const BLOCK_CACHE_BYTES: usize = 4 << 20;
 /// Makes merged files end where the first byte of the keys changes. The wrapper has no function for this, but it accepts
