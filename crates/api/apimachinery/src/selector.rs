@@ -41,6 +41,12 @@ impl<T: Lookup + ?Sized> Lookup for &T {
     }
 }
 
+impl<T: Lookup + ?Sized> Lookup for Arc<T> {
+    fn lookup(&self, key: &str) -> Option<&str> {
+        (**self).lookup(key)
+    }
+}
+
 impl Lookup for [(Arc<str>, Arc<str>)] {
     fn lookup(&self, key: &str) -> Option<&str> {
         self.iter()

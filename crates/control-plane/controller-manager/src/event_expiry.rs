@@ -12,7 +12,7 @@ use kontiki_base::resources::EVENTS;
 use kontiki_kinds::core::event;
 use kontiki_registry::Registry;
 use kontiki_replication::{Lane, ReplicatedStore};
-use kontiki_state::{Collection, Difference, Interest, Object, Op, OpResult, Proposal, Revision};
+use kontiki_state::{Collection, Interest, Object, Op, OpResult, Proposal, Revision};
 use serde::Deserialize;
 use serde_json::Value;
 use tokio::sync::Notify;
@@ -78,10 +78,10 @@ pub async fn run<B: ReplicatedStore>(backend: B, options: Options, term: LeaderT
 }
 
 /// The operations that delete Events, unless they have occurred again meanwhile.
-fn deletions<'a>(
+fn deletions(
     backend: &impl ReplicatedStore,
     options: &Options,
-    events: impl Iterator<Item = &'a Arc<Object>>,
+    events: impl Iterator<Item = Arc<Object>>,
 ) -> Vec<Op> {
     let registry = Registry::new(
         backend.store().snapshot(),
@@ -90,7 +90,7 @@ fn deletions<'a>(
     );
     // The content only matters for objects that hold addresses.
     events
-        .flat_map(|object| registry.remove(&event::KIND, object, &Value::Null))
+        .flat_map(|object| registry.remove(&event::KIND, &object, &Value::Null))
         .collect()
 }
 
@@ -100,19 +100,26 @@ fn deletions<'a>(
 struct Queue {
     seen: Collection,
     /// By the time of the last occurrence, in Unix milliseconds, and revision.
-    by_time: BTreeMap<(u64, Revision), Arc<Object>>,
+    by_time: BTreeMap<(u64, Revision), EventName>,
+}
+
+/// The queue holds names, because the store keeps Events packed, in half the memory of their objects.
+struct EventName {
+    namespace: Arc<str>,
+    name: Arc<str>,
 }
 
 impl Queue {
     async fn catch_up(&mut self, events: Collection) {
-        for (idx, Difference { old, new }) in self.seen.diff(&events).enumerate() {
-            if let Some(position) = old.and_then(|old| position(old)) {
+        for (idx, (old, new)) in self.seen.diff_cloned(&events).enumerate() {
+            if let Some(position) = old.and_then(|old| position(&old)) {
                 self.by_time.remove(&position);
             }
             if let Some(new) = new
-                && let Some(position) = position(new)
+                && let Some(position) = position(&new)
             {
-                self.by_time.insert(position, Arc::clone(new));
+                let (namespace, name) = (new.key.namespace.clone(), new.key.name.clone());
+                self.by_time.insert(position, EventName { namespace, name });
             }
             if (idx + 1).is_multiple_of(SLICE_SIZE) {
                 sleep(SLICE_PAUSE).await;
@@ -122,12 +129,12 @@ impl Queue {
     }
 
     /// The next batch of expired Events.
-    fn due(&self, now_ms: u64, ttl_ms: u64) -> impl Iterator<Item = &Arc<Object>> {
+    fn due(&self, now_ms: u64, ttl_ms: u64) -> impl Iterator<Item = Arc<Object>> {
         self.by_time
             .iter()
             .take_while(move |((seen_ms, _), _)| seen_ms.saturating_add(ttl_ms) <= now_ms)
             .take(BATCH_SIZE)
-            .map(|(_, event)| event)
+            .filter_map(|(_, event)| self.seen.find_cloned(&event.namespace, &event.name))
     }
 
     fn next_due_ms(&self, ttl_ms: u64) -> Option<u64> {

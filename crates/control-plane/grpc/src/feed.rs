@@ -117,7 +117,7 @@ fn object(resource: &ResourceId, message: proto::FeedObject) -> Result<Arc<Objec
     let key = Key::new(resource.clone(), message.namespace, message.name);
     let header = Header {
         uid: message.uid.into(),
-        labels: pairs(message.labels),
+        labels: pairs(message.labels).into(),
         fields: kontiki_state::Fields::new(&pairs(message.fields)),
         ..Header::default()
     };
@@ -156,7 +156,7 @@ mod tests {
         let text = |text: &str| Arc::<str>::from(text);
         let header = Header {
             uid: text("u"),
-            labels: vec![(text("a"), text("b")), (text("c"), text("d"))],
+            labels: [(text("a"), text("b")), (text("c"), text("d"))].into(),
             fields: kontiki_state::Fields::new(&[("spec.nodeName", "n1")]),
             ..Header::default()
         };

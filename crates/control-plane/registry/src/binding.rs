@@ -73,8 +73,8 @@ impl Registry {
         let added = Meta::new(binding)
             .labels()
             .map(|(key, value)| (key.into(), value.into()));
-        let labels: BTreeMap<_, _> = header.labels.drain(..).chain(added).collect();
-        header.labels.extend(labels);
+        let labels: BTreeMap<_, _> = header.labels.iter().cloned().chain(added).collect();
+        header.labels = labels.into_iter().collect();
         Encoded::new(
             stored.key.clone(),
             header,

@@ -169,7 +169,7 @@ pub fn header_of(kind: &Kind, object: &Value) -> Header {
     labels.sort_unstable();
     let mut header = Header {
         uid: meta.uid().into(),
-        labels,
+        labels: labels.into(),
         fields: kontiki_state::Fields::new(&kind.fields(object)),
         owners: meta.owner_uids().map(Arc::from).collect(),
         deleting: meta.is_deleting(),
@@ -219,7 +219,7 @@ mod tests {
             "labels": {"b": "2", "a": "1"}, "ownerReferences": [{"uid": "o"}]}});
         let expected = Header {
             uid: "u".into(),
-            labels: vec![("a".into(), "1".into()), ("b".into(), "2".into())],
+            labels: [("a".into(), "1".into()), ("b".into(), "2".into())].into(),
             fields: kontiki_state::Fields::new(&[("type", "Opaque")]),
             owners: vec!["o".into()],
             deleting: true,

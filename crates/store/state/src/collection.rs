@@ -9,12 +9,15 @@ use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
 use kontiki_base::resources::ResourceId;
 
+use crate::object::Entry;
 use crate::tree::{Path, PathRef};
 use crate::{Object, Snapshot};
 
 /// The objects of one resource at one revision. Unlike a snapshot, it keeps no objects of other resources in memory.
+///
+/// An Event that is borrowed from it stays unpacked, and takes more memory. The methods that clone avoid that.
 #[derive(Debug, Clone, Default)]
-pub struct Collection(OrdMap<Path, Arc<Object>>);
+pub struct Collection(OrdMap<Path, Entry>);
 
 /// The two states of an object that differs between two collections. At least one of them exists.
 #[derive(Debug, Clone, Copy)]
@@ -33,24 +36,42 @@ impl Snapshot {
 
 impl Collection {
     pub fn find(&self, namespace: &str, name: &str) -> Option<&Arc<Object>> {
-        self.0.get(&PathRef(namespace, name))
+        let (path, entry) = self.0.get_key_value(&PathRef(namespace, name))?;
+        Some(entry.borrow_object(path))
+    }
+
+    pub fn find_cloned(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        let (path, entry) = self.0.get_key_value(&PathRef(namespace, name))?;
+        Some(entry.object(path))
     }
 
     /// The objects that differ in `new`, by namespace and name. Collections of one store share all other nodes of their trees,
     /// which are skipped, so the cost follows the number of differences.
     pub fn diff<'a>(&'a self, new: &'a Self) -> impl Iterator<Item = Difference<'a>> {
-        self.0.diff(&new.0).map(Difference::from_item)
+        self.0.diff(&new.0).map(|item| {
+            let (old, new) = old_and_new(item, Entry::borrow_object);
+            Difference { old, new }
+        })
+    }
+
+    /// Like `diff`, with the old and the new state of each object.
+    pub fn diff_cloned<'a>(
+        &'a self,
+        new: &'a Self,
+    ) -> impl Iterator<Item = (Option<Arc<Object>>, Option<Arc<Object>>)> {
+        let items = self.0.diff(&new.0);
+        items.map(|item| old_and_new(item, Entry::object))
     }
 }
 
-impl<'a> Difference<'a> {
-    fn from_item(item: DiffItem<'a, 'a, Path, Arc<Object>>) -> Self {
-        let (old, new) = match item {
-            DiffItem::Add(_, new) => (None, Some(new)),
-            DiffItem::Update { old, new } => (Some(old.1), Some(new.1)),
-            DiffItem::Remove(_, old) => (Some(old), None),
-        };
-        Self { old, new }
+fn old_and_new<'a, T>(
+    item: DiffItem<'a, 'a, Path, Entry>,
+    read: impl Fn(&'a Entry, &'a Path) -> T,
+) -> (Option<T>, Option<T>) {
+    match item {
+        DiffItem::Add(path, new) => (None, Some(read(new, path))),
+        DiffItem::Update { old, new } => (Some(read(old.1, old.0)), Some(read(new.1, new.0))),
+        DiffItem::Remove(path, old) => (Some(read(old, path)), None),
     }
 }
 

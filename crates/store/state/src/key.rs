@@ -50,6 +50,9 @@ impl fmt::Debug for Key {
     }
 }
 
+/// Keys and values of labels. The pods of one owner and the revisions of one object share them.
+pub type Labels = Arc<[(Arc<str>, Arc<str>)]>;
+
 /// The parts of an object that selectors, indexes and the garbage collector need. Persisted: fields may only be appended.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
@@ -57,8 +60,8 @@ pub struct Header {
     #[serde(deserialize_with = "strings::unique")]
     pub uid: Arc<str>,
     /// `metadata.labels`, sorted by key.
-    #[serde(deserialize_with = "strings::interned_pairs")]
-    pub labels: Vec<(Arc<str>, Arc<str>)>,
+    #[serde(deserialize_with = "strings::labels")]
+    pub labels: Labels,
     /// Selectable fields beyond name and namespace, such as `spec.nodeName`.
     pub fields: Fields,
     /// Uids of `metadata.ownerReferences`.

@@ -111,8 +111,8 @@ impl LabelIndex {
     }
 
     /// Whether the index contains exactly those of the objects that have labels.
-    pub(crate) fn covers<'a>(&self, objects: impl Iterator<Item = &'a Arc<Object>>) -> bool {
-        let members: Vec<Member> = objects.filter_map(|object| Member::of(object)).collect();
+    pub(crate) fn covers(&self, objects: impl Iterator<Item = Arc<Object>>) -> bool {
+        let members: Vec<Member> = objects.filter_map(|object| Member::of(&object)).collect();
         members.len() == self.members.len() && members.iter().all(|it| self.members.contains(it))
     }
 
@@ -188,7 +188,7 @@ impl Snapshot {
         };
         names
             .into_iter()
-            .filter_map(|name| tree.get(namespace, name).cloned())
+            .filter_map(|name| tree.get(namespace, name))
             .filter(has_labels)
             .collect()
     }

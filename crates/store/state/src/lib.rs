@@ -34,7 +34,7 @@ pub use collection::{Collection, Difference};
 pub use command::{Command, Op, Precondition, Proposal};
 pub use fields::Fields;
 pub use interest::{FanOut, Interest, Listener, Subscription, Waker};
-pub use key::{Header, Key};
+pub use key::{Header, Key, Labels};
 pub use machine::{Applied, State, StatePosition};
 pub use object::{JsonMembers, Object, find_member};
 pub use outcome::OpResult;

@@ -6,8 +6,10 @@
 //! bytes in memory (`content`).
 
 mod content;
+mod delta;
 mod members;
 mod memory;
+mod packed;
 mod splice;
 mod typed;
 
@@ -23,6 +25,7 @@ use serde::{Deserialize, Serialize};
 
 use self::content::Content;
 pub use self::members::JsonMembers;
+pub(crate) use self::packed::Entry;
 pub use self::splice::find_member;
 use self::typed::{Class, TypedValues};
 use crate::{DecodeError, Header, Key, Revision, strings, wire};
@@ -325,25 +328,28 @@ impl Object {
 }
 
 fn checksum(key: &Key, header: &Header, bytes: &[u8]) -> u32 {
-    let mut crc = crc32fast::Hasher::new();
+    // Collected first, because the CRC of short pieces is not computed in hardware.
+    let mut head = Vec::with_capacity(header.size_bytes() + key.name.len() + 128);
     for part in [
         key.resource.as_str(),
         &key.namespace,
         &key.name,
         &header.uid,
     ] {
-        crc.update(part.as_bytes());
-        crc.update(&[0xff]);
+        head.extend_from_slice(part.as_bytes());
+        head.push(0xff);
     }
     for (name, value) in header.pairs() {
-        crc.update(name.as_bytes());
-        crc.update(&[0xfe]);
-        crc.update(value.as_bytes());
+        head.extend_from_slice(name.as_bytes());
+        head.push(0xfe);
+        head.extend_from_slice(value.as_bytes());
     }
     for owner in &header.owners {
-        crc.update(owner.as_bytes());
+        head.extend_from_slice(owner.as_bytes());
     }
-    crc.update(&[u8::from(header.deleting)]);
+    head.push(u8::from(header.deleting));
+    let mut crc = crc32fast::Hasher::new();
+    crc.update(&head);
     crc.update(bytes);
     crc.finalize()
 }

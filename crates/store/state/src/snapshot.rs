@@ -59,7 +59,7 @@ impl Snapshot {
 
     /// Like `get`, without allocating a `Key`.
     pub fn find(&self, resource: &ResourceId, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        self.tree(resource)?.get(namespace, name).cloned()
+        self.tree(resource)?.get(namespace, name)
     }
 
     /// The objects of a resource, sorted by namespace and name: those of one namespace or all, starting after the given
@@ -83,7 +83,7 @@ impl Snapshot {
         tree.into_iter()
             .flat_map(move |tree| tree.objects.range((start, Bound::Unbounded)))
             .take_while(move |(path, _)| namespace.is_none_or(|ns| &*path.namespace == ns))
-            .map(|(_, object)| Arc::clone(object))
+            .map(|(path, entry)| entry.object(path))
     }
 
     /// Number of objects of a resource.
@@ -110,8 +110,8 @@ impl Snapshot {
             let found = lookup(&tree.fields[idx], value);
             return found.map(|path| self.resolve(tree, path)).collect();
         }
-        let matching = |object: &&Arc<Object>| object.header.field(field) == Some(value);
-        tree.objects.values().filter(matching).cloned().collect()
+        let matching = |object: &Arc<Object>| object.header.field(field) == Some(value);
+        tree.iter().filter(matching).collect()
     }
 
     /// Objects that name `uid` among their owners, by resource, namespace and name.
@@ -132,9 +132,17 @@ impl Snapshot {
             .map(|(resource, _)| resource)
     }
 
-    /// All objects, by resource, namespace and name.
+    /// All objects, by resource, namespace and name. Unlike `list`, this leaves Events unpacked, which doubles their memory. So
+    /// it is meant for tests and offline tools.
     pub fn objects(&self) -> impl Iterator<Item = &Arc<Object>> {
-        self.trees.values().flat_map(|tree| tree.objects.values())
+        let entries = self.trees.values().flat_map(|tree| &tree.objects);
+        entries.map(|(path, entry)| entry.borrow_object(path))
+    }
+
+    /// The objects that have a [`Object::creator`], by resource, namespace and name.
+    pub fn with_creator(&self) -> impl Iterator<Item = &Arc<Object>> {
+        let entries = self.trees.values().flat_map(|tree| tree.objects.values());
+        entries.filter_map(|entry| entry.plain().filter(|object| object.creator.is_some()))
     }
 
     pub(crate) fn tree(&self, resource: &ResourceId) -> Option<&Tree> {
@@ -143,7 +151,7 @@ impl Snapshot {
 
     fn resolve(&self, tree: &Tree, path: &Path) -> Arc<Object> {
         let object = tree.get(&path.namespace, &path.name);
-        Arc::clone(object.expect("a field index only refers to stored objects"))
+        object.expect("a field index only refers to stored objects")
     }
 
     /// Stores an object, replacing `previous`.

@@ -5,9 +5,7 @@ use std::sync::Arc;
 use kontiki_base::resources::ResourceId;
 use serde::de::{Deserialize, Deserializer};
 
-use crate::intern;
-
-type Pairs = Vec<(Arc<str>, Arc<str>)>;
+use crate::{Labels, intern};
 
 /// Decodes a string that is probably unique, without interning it.
 pub(crate) fn unique<'de, D: Deserializer<'de>>(from: D) -> Result<Arc<str>, D::Error> {
@@ -31,9 +29,6 @@ pub(crate) fn interned_list<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Ar
     Ok(texts.into_iter().map(|text| pool.intern(text)).collect())
 }
 
-pub(crate) fn interned_pairs<'de, D: Deserializer<'de>>(from: D) -> Result<Pairs, D::Error> {
-    let pairs = Vec::<(&str, &str)>::deserialize(from)?;
-    let mut pool = intern::pool();
-    let intern_pair = |(key, value)| (pool.intern(key), pool.intern(value));
-    Ok(pairs.into_iter().map(intern_pair).collect())
+pub(crate) fn labels<'de, D: Deserializer<'de>>(from: D) -> Result<Labels, D::Error> {
+    Vec::<(&str, &str)>::deserialize(from).map(|pairs| intern::pool().intern_labels(&pairs))
 }

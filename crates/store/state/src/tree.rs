@@ -9,10 +9,11 @@ use equivalent::Comparable;
 use imbl::{OrdMap, OrdSet};
 
 use crate::labels::LabelIndex;
+use crate::object::Entry;
 use crate::{Header, INDEXED_FIELDS, Key, Object, intern};
 
 /// Namespace and name: an object's key within its resource's tree.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Path {
     pub(crate) namespace: Arc<str>,
     pub(crate) name: Arc<str>,
@@ -24,6 +25,18 @@ impl Path {
             namespace: Arc::clone(&key.namespace),
             name: Arc::clone(&key.name),
         }
+    }
+}
+
+impl Ord for Path {
+    fn cmp(&self, other: &Self) -> Ordering {
+        PathRef(&self.namespace, &self.name).compare(other)
+    }
+}
+
+impl PartialOrd for Path {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
     }
 }
 
@@ -39,6 +52,10 @@ impl equivalent::Equivalent<Path> for PathRef<'_> {
 
 impl Comparable<Path> for PathRef<'_> {
     fn compare(&self, path: &Path) -> Ordering {
+        // Namespaces are interned, so most steps of a search need not read them.
+        if std::ptr::eq(self.0, &*path.namespace) {
+            return self.1.cmp(&path.name);
+        }
         self.0
             .cmp(&path.namespace)
             .then_with(|| self.1.cmp(&path.name))
@@ -82,15 +99,20 @@ pub(crate) fn lookup<'a, P: Ord + Clone>(
 /// The objects of one resource.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Tree {
-    pub(crate) objects: OrdMap<Path, Arc<Object>>,
+    pub(crate) objects: OrdMap<Path, Entry>,
     /// One index for each of `INDEXED_FIELDS`, in its order.
     pub(crate) fields: [OrdSet<Indexed<Path>>; INDEXED_FIELDS.len()],
     pub(crate) labels: LabelIndex,
 }
 
 impl Tree {
-    pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<&Arc<Object>> {
-        self.objects.get(&PathRef(namespace, name))
+    pub(crate) fn get(&self, namespace: &str, name: &str) -> Option<Arc<Object>> {
+        let (path, entry) = self.objects.get_key_value(&PathRef(namespace, name))?;
+        Some(entry.object(path))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = Arc<Object>> {
+        self.objects.iter().map(|(path, entry)| entry.object(path))
     }
 
     /// Stores an object, replacing `previous`.
@@ -119,7 +141,7 @@ impl Tree {
             }
         }
         self.labels.put(object, previous);
-        let replaced = self.objects.insert(path, Arc::clone(object));
+        let replaced = self.objects.insert(path, Entry::new(object));
         assert_eq!(replaced.is_some(), previous.is_some(), "{:?}", object.key);
     }
 

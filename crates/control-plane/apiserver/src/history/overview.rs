@@ -108,11 +108,11 @@ fn entries<'a>(snapshot: &'a Snapshot, kinds: &'a Kinds) -> impl Iterator<Item =
         creation.into_iter().chain([Entry::Change(change)])
     });
     let served: Vec<_> = kinds.stored().map(|kind| kind.resource()).collect();
-    let created = snapshot.objects().filter(move |object| {
+    let created = snapshot.with_creator().filter(move |object| {
         // An object that is being deleted with its container has a change, and still its creator.
         let is_recorded =
             || (snapshot.changes_of(&object.key)).any(|it| it.created == object.created);
-        object.creator.is_some() && served.contains(&&object.key.resource) && !is_recorded()
+        served.contains(&&object.key.resource) && !is_recorded()
     });
     changes.chain(created.map(|object| Entry::Existing(object)))
 }

@@ -369,7 +369,7 @@ async fn deposed_leader_is_fenced() {
 fn previous_pod_state_is_mapped_after_label_changes_and_deletion() {
     let pod = |phase: &str, label: &str, deleting: bool| {
         let header = Header {
-            labels: vec![("app".into(), label.into())],
+            labels: [("app".into(), label.into())].into(),
             fields: kontiki_state::Fields::new(&[("status.phase", phase)]),
             deleting,
             ..Header::default()

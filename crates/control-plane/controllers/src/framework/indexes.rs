@@ -130,7 +130,7 @@ mod tests {
         });
 
         let header = Header {
-            labels: vec![("app".into(), "web".into())],
+            labels: [("app".into(), "web".into())].into(),
             ..Header::default()
         };
         let key = Key::new(ResourceId::new("pods"), "default", "web-1");

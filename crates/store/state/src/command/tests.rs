@@ -11,7 +11,7 @@ use crate::{Object, OpResult};
 fn header() -> Header {
     Header {
         uid: Arc::from("0b8c"),
-        labels: vec![(Arc::from("app"), Arc::from("web"))],
+        labels: [(Arc::from("app"), Arc::from("web"))].into(),
         fields: crate::Fields::new(&[("spec.nodeName", "n1")]),
         owners: vec![Arc::from("77aa")],
         deleting: true,

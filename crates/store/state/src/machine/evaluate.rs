@@ -48,11 +48,21 @@ impl State {
             (Op::Create { key, header, bytes }, None) => {
                 Effect::Create(Draft { key, header, bytes })
             }
-            (Op::Update { header, bytes, .. }, Some(current)) => {
+            (
+                Op::Update {
+                    mut header, bytes, ..
+                },
+                Some(current),
+            ) => {
                 if header == current.header && current.has_bytes(&bytes) {
                     return Effect::Keep(done(&current));
                 }
+                // Copies of what has not changed would be freed with the history, and leave holes between stored objects.
                 let key = current.key.clone();
+                header.uid = Arc::clone(&current.header.uid);
+                if header.labels == current.header.labels {
+                    header.labels = Arc::clone(&current.header.labels);
+                }
                 Effect::Update(Draft { key, header, bytes }, current)
             }
             (Op::Delete { .. }, Some(current)) => Effect::Delete(current),

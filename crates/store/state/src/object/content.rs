@@ -1,7 +1,7 @@
 //! The JSON of an object as it is kept in memory: whole, or as a delta against a similar object.
 //!
 //! The pods of one owner only differ in a tenth of their bytes, and so do Events and Nodes. The first object of such a family is
-//! kept whole and becomes its *base*. The others are compressed with LZ4, with the base as the dictionary. Like `intern`, this
+//! kept whole and becomes its *base*. The others are kept as their difference to it (`delta`). Like `intern`, this
 //! only affects memory: the log, the disk and every response contain whole objects, whichever base a replica has chosen.
 //!
 //! A base stays in memory as long as a delta refers to it, even if its own object is gone. So in the worst case, where a single
@@ -12,15 +12,15 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock, Weak};
 
-use bytes::Bytes;
-use lz4_flex::block;
+use bytes::{Buf as _, Bytes};
+use kontiki_base::resources::{EVENTS, REPLICA_SETS};
 use parking_lot::Mutex;
 
-use crate::{Header, Key};
+use super::delta;
+use crate::{Header, Key, wire};
 
-/// Sizes of the objects that are delta-compressed. Smaller ones would gain little, and LZ4 only looks back 64 KiB, which has to
-/// cover both the base and the object.
-const SHARED_BYTES: RangeInclusive<usize> = 512..=30 << 10;
+/// Sizes of the objects that are delta-compressed. Smaller ones would gain little.
+const SHARED_BYTES: RangeInclusive<usize> = 512..=delta::MAX_BYTES;
 /// Objects only belong to one family if their sizes are equal after division by this. So a running pod does not get a pending
 /// one as its base, which lacks most of its status.
 const SIZE_STEP_BYTES: usize = 256;
@@ -37,8 +37,15 @@ struct Family(u64);
 impl Family {
     fn new(key: &Key, header: &Header, size_bytes: usize) -> Self {
         let mut hasher = DefaultHasher::new();
-        let (owner, size) = (header.owners.first(), size_bytes / SIZE_STEP_BYTES);
-        (&key.resource, &key.namespace, owner, size).hash(&mut hasher);
+        let group = match &key.resource {
+            // The reason determines the source and most of the message.
+            EVENTS => header.field("reason"),
+            // Most are the only one of their owner, and would each be a base.
+            REPLICA_SETS => None,
+            _ => header.owners.first().map(|uid| &**uid),
+        };
+        let size = size_bytes / SIZE_STEP_BYTES;
+        (&key.resource, &key.namespace, group, size).hash(&mut hasher);
         Self(hasher.finish())
     }
 
@@ -55,41 +62,59 @@ impl Family {
     }
 }
 
-/// The bytes of one object.
+/// The bytes of one object. Those of an Event are preceded by its encoded header, so that it can be packed (`packed`).
 #[derive(Clone)]
 pub(super) struct Content {
-    /// The bytes themselves if there is no `delta`.
+    /// The content itself if there is no `delta`.
     base: Arc<Bytes>,
-    /// An LZ4 block whose dictionary is the base.
-    delta: Option<Box<[u8]>>,
-    size_bytes: usize,
+    delta: Option<Arc<[u8]>>,
+    /// The size to which the delta expands.
+    expanded_bytes: u16,
+    /// The size of the header, or 0.
+    header_bytes: u16,
 }
 
 impl Content {
     /// Keeps bytes as they are, for objects that are not stored.
     pub(super) fn whole(bytes: Bytes) -> Self {
         Self {
-            size_bytes: bytes.len(),
             base: Arc::new(bytes),
             delta: None,
+            expanded_bytes: 0,
+            header_bytes: 0,
         }
     }
 
     /// Keeps the bytes of a stored object as a delta, if that takes at most half their size. Otherwise they become the
     /// base of their family.
     pub(super) fn shared(key: &Key, header: &Header, bytes: Bytes) -> Self {
-        let size_bytes = bytes.len();
-        if !SHARED_BYTES.contains(&size_bytes) {
+        if !SHARED_BYTES.contains(&bytes.len()) {
             return Self::whole(bytes);
         }
-        let family = Family::new(key, header, size_bytes);
+        let family = Family::new(key, header, bytes.len());
+        if key.resource == EVENTS {
+            let mut both = wire::encode(header, header.size_bytes() + bytes.len());
+            let header_bytes = both.len();
+            both.extend_from_slice(&bytes);
+            if SHARED_BYTES.contains(&both.len()) {
+                return Self {
+                    header_bytes: header_bytes as u16,
+                    ..Self::in_family(family, both.into())
+                };
+            }
+        }
+        Self::in_family(family, bytes)
+    }
+
+    fn in_family(family: Family, bytes: Bytes) -> Self {
         if let Some(base) = family.base()
-            && let Some(delta) = delta(&bytes, &base)
+            && let Some(delta) = delta::encode(&bytes, &base, bytes.len() / 2)
         {
             return Self {
                 base,
-                delta: Some(delta),
-                size_bytes,
+                delta: Some(delta.into()),
+                expanded_bytes: bytes.len() as u16,
+                header_bytes: 0,
             };
         }
         let whole = Self::whole(bytes);
@@ -102,26 +127,43 @@ impl Content {
         self.delta.as_deref().map(<[u8]>::len)
     }
 
-    /// The uncompressed size.
+    /// The length of `bytes`.
     pub(super) fn size_bytes(&self) -> usize {
-        self.size_bytes
+        let n_bytes = match self.delta {
+            Some(_) => usize::from(self.expanded_bytes),
+            None => self.base.len(),
+        };
+        n_bytes - usize::from(self.header_bytes)
     }
 
     pub(super) fn bytes(&self) -> Bytes {
-        let Some(delta) = &self.delta else {
-            return Bytes::clone(&self.base);
-        };
-        let bytes = block::decompress_with_dict(delta, self.size_bytes, &self.base);
-        bytes
-            .expect("the delta was compressed with this base")
-            .into()
+        self.skip_header(self.expand())
     }
-}
 
-fn delta(bytes: &[u8], base: &[u8]) -> Option<Box<[u8]>> {
-    let mut buffer = vec![0; block::get_maximum_output_size(bytes.len())];
-    let n_bytes = block::compress_into_with_dict(bytes, &mut buffer, base).ok()?;
-    (n_bytes <= bytes.len() / 2).then(|| buffer[..n_bytes].into())
+    pub(super) fn has_header(&self) -> bool {
+        self.header_bytes > 0
+    }
+
+    /// Requires `has_header`.
+    pub(super) fn header_and_bytes(&self) -> (Header, Bytes) {
+        let both = self.expand();
+        let header = wire::decode(&both[..usize::from(self.header_bytes)]);
+        let header = header.expect("the header was encoded by this process");
+        (header, self.skip_header(both))
+    }
+
+    /// The header, if there is one, and the bytes.
+    pub(super) fn expand(&self) -> Bytes {
+        match &self.delta {
+            Some(delta) => delta::decode(delta, &self.base, self.expanded_bytes.into()).into(),
+            None => Bytes::clone(&self.base),
+        }
+    }
+
+    fn skip_header(&self, mut expanded: Bytes) -> Bytes {
+        expanded.advance(self.header_bytes.into());
+        expanded
+    }
 }
 
 #[cfg(test)]

@@ -54,10 +54,8 @@ impl Object {
         let (mut key, mut header) = (self.key.clone(), self.header.clone());
         let mut pool = intern::pool();
         key.namespace = pool.intern(&key.namespace);
-        for (name, value) in &mut header.labels {
-            *name = pool.intern(name);
-            *value = pool.intern(value);
-        }
+        let labels: Vec<_> = header.labels.iter().map(|it| (&*it.0, &*it.1)).collect();
+        header.labels = pool.intern_labels(&labels);
         drop(pool);
         // The received bytes are a slice of a whole message, which they would keep in memory.
         let bytes = Bytes::copy_from_slice(&self.bytes());

@@ -177,11 +177,11 @@ pub(super) fn max_age(n_objects: usize) -> Duration {
 }
 
 /// The memory that only this event keeps in use. A written object is not part of it: it is either still stored, or the previous
-/// state in a later event.
+/// state in a later event. But the store has another copy of a deleted or a packed object.
 fn retained_bytes(event: &Event) -> usize {
-    let Some(previous) = &event.previous else {
-        return EVENT_BYTES;
-    };
-    let deleted = (event.kind == EventKind::Deleted).then(|| event.object.unshared_bytes());
-    EVENT_BYTES + previous.memory_bytes() + previous.decoded_bytes() + deleted.unwrap_or(0)
+    let is_copy = event.kind == EventKind::Deleted || event.object.is_packable();
+    let copy = is_copy.then(|| event.object.unshared_bytes());
+    let previous = event.previous.as_ref();
+    let previous = previous.map(|it| it.memory_bytes() + it.decoded_bytes());
+    EVENT_BYTES + previous.unwrap_or(0) + copy.unwrap_or(0)
 }

@@ -20,7 +20,8 @@ impl Snapshot {
         let (mut digest, mut n_owned) = (0u64, 0);
         for (resource, tree) in &self.trees {
             let mut n_indexed = [0; INDEXED_FIELDS.len()];
-            for (path, object) in &tree.objects {
+            for (path, entry) in &tree.objects {
+                let object = &entry.object(path);
                 let key = &object.key;
                 if key.resource != *resource || Path::from_key(key) != *path {
                     return Err(format!("{key} is stored at {resource} {path:?}"));
@@ -35,7 +36,7 @@ impl Snapshot {
             if tree.fields.each_ref().map(OrdSet::len) != n_indexed {
                 return Err(format!("a field index of {resource} has a dangling entry"));
             }
-            if !tree.labels.covers(tree.objects.values()) {
+            if !tree.labels.covers(tree.iter()) {
                 return Err(format!("the label index of {resource} is out of date"));
             }
         }
