@@ -76,7 +76,7 @@ mod tests {
         let taint = json!([{"key": "a", "effect": "NoSchedule"}]);
         let old = node("status", "images", json!([]));
         let mut relabeled = node("status", "images", json!([]));
-        relabeled.header.labels = vec![("a".into(), "b".into())];
+        relabeled.header.labels = vec![("a".into(), "b".into())].into();
         for (new, expected) in [
             (
                 node("status", "images", json!([{"names": ["web"]}])),
