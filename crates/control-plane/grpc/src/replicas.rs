@@ -53,7 +53,7 @@ pub fn service(list: watch::Receiver<WatchReplicasResponse>) -> ReplicaServiceSe
 /// In whole seconds, so that a few more clients do not change what all are told.
 fn interval(n_streams: usize) -> Duration {
     INTERVAL.max(Duration::from_secs(
-        (n_streams / MESSAGES_PER_SECOND) as u64,
+        n_streams.div_ceil(MESSAGES_PER_SECOND) as u64
     ))
 }
 
@@ -228,6 +228,7 @@ mod tests {
     #[test]
     fn the_interval_is_stretched_for_many_clients() {
         assert_eq!(interval(5_000), INTERVAL);
+        assert_eq!(interval(5_001), Duration::from_secs(3));
         assert_eq!(interval(50_000), Duration::from_secs(20));
     }
 }
