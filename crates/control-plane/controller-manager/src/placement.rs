@@ -167,7 +167,7 @@ async fn preempt(scheduler: &mut Component, victim: &Object) -> Result<Vec<Op>, 
             .update(Some(&old), victim);
     };
     scheduler
-        .delete(&pod::KIND, victim, None, None, add_condition)
+        .delete_tracked(&pod::KIND, victim, add_condition)
         .await
 }
 

@@ -199,8 +199,8 @@ impl Component {
         Ok(ops)
     }
 
-    /// Deletes `stored`, honouring its grace period and finalizers. `edit` makes changes that belong to the delete; it
-    /// may not see the managed fields and the `resourceVersion`.
+    /// Deletes `stored`, honouring its grace period and finalizers. `edit` makes changes that belong to the delete. The
+    /// object that it gets can lack the managed fields and the `resourceVersion`.
     pub async fn delete(
         &mut self,
         kind: &Kind,
@@ -209,10 +209,36 @@ impl Component {
         grace_seconds: Option<i64>,
         edit: impl FnOnce(&mut Value),
     ) -> Result<Vec<Op>, Status> {
+        let needs_tree = false;
+        self.edit_and_delete(kind, stored, propagation, grace_seconds, needs_tree, edit)
+            .await
+    }
+
+    /// Like [`Self::delete`] with the default options, for an `edit` that records its changes in the managed fields.
+    pub async fn delete_tracked(
+        &mut self,
+        kind: &Kind,
+        stored: &Object,
+        edit: impl FnOnce(&mut Value),
+    ) -> Result<Vec<Op>, Status> {
+        let needs_tree = true;
+        self.edit_and_delete(kind, stored, None, None, needs_tree, edit)
+            .await
+    }
+
+    async fn edit_and_delete(
+        &mut self,
+        kind: &Kind,
+        stored: &Object,
+        propagation: Option<Propagation>,
+        grace_seconds: Option<i64>,
+        needs_tree: bool,
+        edit: impl FnOnce(&mut Value),
+    ) -> Result<Vec<Op>, Status> {
         let write = attributes(&self.actor, Operation::Delete, kind, None, &stored.key);
         let has_plugins = self.admission.handles(&write);
-        // A delete does not change the managed fields, so only plugins need them as a tree.
-        let detached = (!has_plugins).then(|| detach_managed_fields(stored));
+        // The delete itself does not change the managed fields, so they can usually stay text.
+        let detached = (!needs_tree && !has_plugins).then(|| detach_managed_fields(stored));
         let (old, managed_fields) = detached
             .and_then(Result::ok)
             .unwrap_or_else(|| (stored.value(), None));

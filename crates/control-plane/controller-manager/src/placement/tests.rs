@@ -97,6 +97,23 @@ fn scheduler_manages_its_condition_but_not_the_binding() {
 }
 
 #[test]
+fn scheduler_manages_the_condition_of_a_victim() {
+    let (mut state, pod) = with_pod();
+    let bind = Decision::Bind {
+        pod,
+        node: "n1".into(),
+    };
+    let ops = ready(place(&mut scheduler(&state, 1_767_225_600_000), &bind)).ops;
+    apply(&mut state, 2, ops);
+    let victim = state.snapshot().find(PODS, "default", "web").unwrap();
+    let ops = ready(preempt(&mut scheduler(&state, 1_767_225_601_000), &victim));
+    apply(&mut state, 3, ops.unwrap());
+    let creator = ("kube-controller-manager".to_owned(), String::new());
+    let owner = ("kube-scheduler".to_owned(), "status".to_owned());
+    assert_eq!(managers(&state), [creator, owner]);
+}
+
+#[test]
 fn binding_clears_the_nominated_node() {
     let (mut state, pod) = with_pod();
     let preempts = Decision::Unschedulable {
