@@ -2,7 +2,6 @@
 //! is in `verbs/watch.rs`.
 
 pub mod feed;
-pub(crate) mod pacer;
 pub(crate) mod reader;
 pub mod relay;
 

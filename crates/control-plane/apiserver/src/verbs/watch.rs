@@ -2,7 +2,7 @@
 //!
 //! The store only notifies a watch of events that may interest it. There is no queue per watch: each reads the shared events at
 //! its own pace. If events are dropped before a slow watch has read them, it ends with a 410. From its start until it has first
-//! caught up, a watch holds the events that it has yet to read. A busy watch pauses between its reads (`pacer`).
+//! caught up, a watch holds the events that it has yet to read.
 //!
 //! ```text
 //! start ─▶ initial ADDED (no or "0" revision, or sendInitialEvents) ─▶ [bookmark: initial end] ─▶ follow ─▶ end
@@ -29,7 +29,6 @@ use crate::request::consistency::ReadConsistency;
 use crate::request::selection::Selection;
 use crate::request::{Context, Target, WatchEvent, WatchOptions};
 use crate::server::ApiServer;
-use crate::watch::pacer::Pacer;
 use crate::watch::reader::WatchReader;
 
 /// Events of a watch; ends after a failure or at the timeout.
@@ -245,7 +244,6 @@ fn stream(
             timer.as_mut().reset(next_check());
         }
         let mut last_bookmark = cursor;
-        let mut pacer = Pacer::new(Instant::now());
         loop {
             let batch = match reader.next_batch(&mut cursor) {
                 Ok(batch) => batch,
@@ -254,7 +252,6 @@ fn stream(
                     return;
                 }
             };
-            let n_events = batch.events.len();
             for event in batch.events {
                 METRICS.watch_events_total.inc();
                 yield Ok(event);
@@ -264,9 +261,6 @@ fn stream(
                 tokio::task::yield_now().await;
             } else {
                 drop(hold.take());
-                if let Some(pause) = pacer.pause_after(n_events, Instant::now()) {
-                    tokio::time::sleep(pause).await;
-                }
             }
             tokio::select! {
                 // In this order, so that a watch ends in time even if there are always new events.

@@ -192,11 +192,7 @@ impl WatchReader {
     /// Waits for something to read.
     pub(crate) async fn notified(&self) {
         poll_fn(|context| {
-            // A waker that stayed registered would wake the watch during its next pause.
-            if !self.notifications.is_empty() {
-                return Poll::Ready(());
-            }
-            // Check again after registering, so that no notification is lost.
+            // Register before checking, so that no notification is lost.
             self.notifications.task.register(context.waker());
             if self.notifications.is_empty() {
                 Poll::Pending

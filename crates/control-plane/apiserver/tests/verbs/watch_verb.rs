@@ -1,6 +1,5 @@
 //! Tests of watch: initial events, selector changes, bookmarks and expired revisions.
 
-use std::task::Poll;
 use std::time::Duration;
 
 use futures::StreamExt;
@@ -188,30 +187,6 @@ async fn busy_watch_times_out() {
         tokio::time::advance(Duration::from_secs(1)).await;
     }
     panic!("the watch is still open after twice its timeout");
-}
-
-#[tokio::test(start_paused = true)]
-async fn busy_watch_collects_events_and_loses_none() {
-    const N_PODS: usize = 60;
-    let server = testing::server().await;
-    let start = server.store().revision().to_string();
-    let mut stream = watch(&server, from(&start)).await.unwrap();
-    let (mut expected, mut received) = (Vec::new(), Vec::new());
-    for n in 0..N_PODS {
-        let created = create(&server, "pods", "default", pod(&format!("p{n}"))).await;
-        expected.push(format!("+p{n}@{}", revision(&created)));
-        // Renews the task's budget, without which tokio would make the stream wait.
-        tokio::task::yield_now().await;
-        while let Poll::Ready(Some(event)) = futures::poll!(stream.next()) {
-            received.push(short(event.unwrap()));
-        }
-    }
-    let n_immediate = received.len();
-    assert!((10..N_PODS).contains(&n_immediate), "{n_immediate}");
-    while received.len() < N_PODS {
-        received.push(next(&mut stream).await);
-    }
-    assert_eq!(received, expected);
 }
 
 #[tokio::test]
