@@ -5,7 +5,7 @@
 //! none of these. The caller then takes the way through a tree, which is also the only source of error messages.
 //!
 //! JSON has its members in the order of their names, and a message in the order of their numbers. So fields are encoded as they
-//! come, and rearranged in the output when their message ends. Values that were translated recently are copied (`recent`).
+//! come, and rearranged in the output when their message ends. In pods, recently translated values are copied (`recent`).
 
 mod recent;
 mod scanner;
@@ -69,6 +69,7 @@ fn translate_root(
         let mut translator = Translator {
             scanner: Scanner::new(json),
             recent,
+            uses_recent: message.name == "Pod",
             n_type_members: 0,
         };
         out.try_delimited(number, |out| {
@@ -103,6 +104,9 @@ fn type_meta(json: &str) -> Result<(&str, &str), Declined> {
 struct Translator<'a> {
     scanner: Scanner<'a>,
     recent: &'a mut RecentValues,
+    /// Only true for pods. Other kinds may hold credentials, even in their annotations. A copy would outlive its object, and
+    /// the time of a comparison with another client's text would depend on it.
+    uses_recent: bool,
     /// The number of members called `apiVersion` or `kind` in the outermost object.
     n_type_members: usize,
 }
@@ -141,9 +145,9 @@ impl Translator<'_> {
     fn field(&mut self, field: &'static Field, out: &mut Vec<u8>) -> Result<(), Declined> {
         match (self.scanner.peek()?, &field.content) {
             (b'n', _) => self.scanner.literal("null"),
-            // No copies are kept of the data of Secrets.
-            (_, Content::Bytes) => self.read_field(field, out),
-            (b'{' | b'[', _) | (b'"', Content::Time) => self.copy_or_read_field(field, out),
+            (b'{' | b'[', _) | (b'"', Content::Time) if self.uses_recent => {
+                self.copy_or_read_field(field, out)
+            }
             _ => self.read_field(field, out),
         }
     }

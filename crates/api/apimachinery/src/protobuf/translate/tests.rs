@@ -118,25 +118,65 @@ fn damaged_json_is_declined_or_translates_like_its_tree() {
 }
 
 #[test]
-fn recent_values_are_copied_but_secrets_are_not_kept() {
-    let field = |kind: &str, name: &str| {
-        let index = table::root("v1", kind).unwrap().index();
-        index.find(name).unwrap().1
-    };
-    let secret =
-        json!({"apiVersion": "v1", "kind": "Secret", "data": {"password": "c2VjcmV0LXRleHQ="}});
-    let (spec, data) = (pod()["spec"].to_string(), secret["data"].to_string());
+fn recent_values_of_pods_are_copied() {
+    let (_, field) = table::root("v1", "Pod")
+        .unwrap()
+        .index()
+        .find("spec")
+        .unwrap();
+    let spec = pod()["spec"].to_string();
     assert_same(&pod());
-    assert_same(&secret);
     RECENT.with_borrow_mut(|recent| {
-        let mut is_kept = |field, json: &str| recent.find(field, 1, json.as_bytes()).is_some();
-        assert!(is_kept(field("Pod", "spec"), &spec));
-        assert!(!is_kept(field("Secret", "data"), &data));
-        recent.insert(field("Pod", "spec"), 1, spec.as_bytes(), b"copied");
+        assert!(recent.find(field, 1, spec.as_bytes()).is_some());
+        recent.insert(field, 1, spec.as_bytes(), b"copied");
     });
     let translated = translate(pod().to_string().as_bytes()).unwrap();
     RECENT.take();
     assert!(translated.windows(6).any(|it| it == b"copied"));
+}
+
+#[test]
+fn equal_text_in_other_fields_translates_like_its_tree() {
+    let (map, time) = (json!({"key": "a longer value"}), "2026-11-25T03:17:44Z");
+    let probe = json!({"httpGet": {"path": "/healthz", "port": 80}});
+    let containers = json!([{"name": "app", "livenessProbe": probe, "readinessProbe": probe}]);
+    assert_same(&json!({
+        "apiVersion": "v1", "kind": "Pod",
+        "metadata": {"labels": map, "annotations": map, "creationTimestamp": time, "deletionTimestamp": time},
+        "spec": {
+            "nodeSelector": map, "overhead": map,
+            "containers": containers, "initContainers": containers, "ephemeralContainers": containers,
+        },
+    }));
+}
+
+#[test]
+fn credentials_are_not_remembered() {
+    const AUTHENTICATION: &str = "authentication.k8s.io/v1";
+    let token = json!({"token": "c2VjcmV0LXRleHQ="});
+    let metadata = json!({"annotations": token});
+    for (api_version, kind, name, value) in [
+        ("v1", "Secret", "data", &token),
+        ("v1", "Secret", "metadata", &metadata),
+        (
+            "meta.k8s.io/v1",
+            "PartialObjectMetadata",
+            "metadata",
+            &metadata,
+        ),
+        (AUTHENTICATION, "TokenRequest", "status", &token),
+        (AUTHENTICATION, "TokenReview", "spec", &token),
+    ] {
+        let object = json!({"apiVersion": api_version, "kind": kind, name: value});
+        assert!(
+            translate(object.to_string().as_bytes()).is_some(),
+            "{object}"
+        );
+        let index = table::root(api_version, kind).unwrap().index();
+        let (_, field) = index.find(name).unwrap();
+        let (mut recent, text) = (RECENT.take(), value.to_string());
+        assert!(recent.find(field, 1, text.as_bytes()).is_none(), "{object}");
+    }
 }
 
 #[test]
