@@ -220,10 +220,12 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             items.collect::<Vec<_>>()
         });
         for (event, item) in items {
-            // A change of the object's own spec ends the cooldown. Changes of other objects do not, or each of thousands of
+            // An urgent change or one of the object's own spec ends the cooldown. Others do not, or each of thousands of
             // new nodes would cause a pass over all of them.
             let is_own = || item.1 == WorkKey::for_object(&event.object);
-            if self.queue.is_cooling_down(&item) && is_own() && is_spec_change(event) {
+            if self.queue.is_cooling_down(&item)
+                && (CONTROLLERS[item.0].is_urgent(event) || (is_own() && is_spec_change(event)))
+            {
                 self.queue.end_cooldown(&item);
             }
             self.enqueue(item);

@@ -30,7 +30,7 @@ pub use framework::plan::{CreateReport, EventRecord, Plan, Propagation, Write};
 pub use framework::selector_index::{SelectorIndex, select};
 pub use framework::view::{Settings, Stored, View, served_kinds, typed, with_metadata};
 use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
-use kontiki_state::Object;
+use kontiki_state::{Event, Object};
 pub use network::gateway_api::SnapshotResolver;
 pub use network::route_problems::route_warnings;
 pub use workloads::daemon_set::tolerate;
@@ -125,6 +125,10 @@ pub trait Controller: Send + Sync {
     /// How long a busy manager lets a key wait after it has written, so that the next write covers several changes.
     fn max_cooldown(&self) -> Duration {
         Duration::ZERO
+    }
+    /// Whether a change is so urgent that its keys do not wait for their cooldown.
+    fn is_urgent(&self, _event: &Event) -> bool {
+        false
     }
 }
 

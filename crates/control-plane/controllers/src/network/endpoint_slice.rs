@@ -9,13 +9,14 @@ use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointSlice};
 use kontiki_apimachinery::field_path::OrEmpty;
 use kontiki_base::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
+use kontiki_state::Event;
 
 use crate::framework::pods::controller_ref;
 use crate::framework::prelude::*;
 use crate::network::endpoint_pod::EndpointPod;
 use crate::network::service_endpoints::{
     MANAGED_BY, Port, SERVICE_NAME, pod_to_services, ports_on, publishes_not_ready, selected_pods,
-    selector,
+    selector, stops_pod,
 };
 
 /// The maximum number of endpoints in one slice (upstream's `--max-endpoints-per-slice`).
@@ -41,9 +42,13 @@ impl Controller for EndpointSliceController {
         ]
     }
 
-    /// Short, because a terminating pod gets traffic until its slice is updated.
+    /// Short, because nodes route by slices.
     fn max_cooldown(&self) -> Duration {
         Duration::from_millis(250)
+    }
+
+    fn is_urgent(&self, event: &Event) -> bool {
+        stops_pod(event)
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

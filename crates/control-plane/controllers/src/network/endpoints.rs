@@ -8,11 +8,12 @@ use k8s_openapi::api::core::v1::{
 };
 use kontiki_apimachinery::meta::metadata_mut;
 use kontiki_base::resources::{ENDPOINTS, PODS, SERVICES};
+use kontiki_state::Event;
 use serde_json::Value;
 
 use crate::framework::prelude::*;
 use crate::network::service_endpoints::{
-    Port, pod_to_services, ports_on, publishes_not_ready, selected_pods, selector,
+    Port, pod_to_services, ports_on, publishes_not_ready, selected_pods, selector, stops_pod,
 };
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
@@ -39,6 +40,10 @@ impl Controller for EndpointsController {
     /// Longer than for EndpointSlices, because Kontiki's nodes do not route by Endpoints.
     fn max_cooldown(&self) -> Duration {
         Duration::from_secs(1)
+    }
+
+    fn is_urgent(&self, event: &Event) -> bool {
+        stops_pod(event)
     }
 
     fn reconcile(&self, view: &View<'_>, key: &WorkKey) -> Result<Plan, Error> {

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Service, ServicePort};
 use k8s_openapi::api::discovery::v1::{EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_base::resources::PODS;
+use kontiki_state::{Event, EventKind};
 
 use crate::framework::pods::{header_phase, may_have_address};
 use crate::framework::prelude::*;
@@ -56,6 +57,14 @@ pub fn pod_to_services(view: &View<'_>, object: &Object) -> Vec<WorkKey> {
         return Vec::new();
     }
     view.selecting::<Service>(object)
+}
+
+/// Whether a change makes a node stop a pod. The node does not wait for the endpoints, so they must follow at once.
+pub fn stops_pod(event: &Event) -> bool {
+    let was_deleting = event.previous.as_ref().is_some_and(|it| it.header.deleting);
+    event.object.key.resource == PODS
+        && !was_deleting
+        && (event.kind == EventKind::Deleted || event.object.header.deleting)
 }
 
 /// The Service's selector. `None` if its endpoints are managed externally.
@@ -125,4 +134,43 @@ fn target(port: &ServicePort, pod: &EndpointPod) -> Option<i32> {
 pub fn publishes_not_ready(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.publish_not_ready_addresses) == Some(true)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kontiki_state::{Header, Key};
+
+    use super::*;
+    use crate::network::endpoint_slice::EndpointSliceController;
+    use crate::network::endpoints::EndpointsController;
+
+    #[test]
+    fn only_the_start_of_a_deletion_is_urgent() {
+        let pod = |deleting: bool| {
+            let header = Header {
+                deleting,
+                ..Header::default()
+            };
+            let key = Key::new(PODS, "default", "web");
+            Arc::new(Object::new(key, 1, 1, header, "{}".into()))
+        };
+        for (kind, was_deleting, is_deleting, expected) in [
+            (EventKind::Modified, false, false, false),
+            (EventKind::Modified, false, true, true),
+            (EventKind::Modified, true, true, false),
+            (EventKind::Deleted, true, true, false),
+            (EventKind::Deleted, false, false, true),
+        ] {
+            let event = Event {
+                revision: 1,
+                kind,
+                object: pod(is_deleting),
+                previous: Some(pod(was_deleting)),
+            };
+            assert_eq!(EndpointSliceController.is_urgent(&event), expected);
+            assert_eq!(EndpointsController.is_urgent(&event), expected);
+        }
+    }
 }
