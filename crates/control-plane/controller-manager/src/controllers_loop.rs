@@ -105,7 +105,7 @@ pub async fn run<B: ReplicatedStore + Clone>(
         options,
         leader_term,
         feed,
-        relist: Relist::default(),
+        relist: Relist::paced(),
         kinds,
         queue: WorkQueue::default(),
         pacer: Pacer::default(),

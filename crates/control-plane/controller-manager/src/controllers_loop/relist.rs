@@ -1,7 +1,7 @@
 //! Maps all stored objects to keys, for a new leader or after events were missed.
 //!
 //! In a large cluster this takes seconds of CPU time and finds little to do, just when the nodes of a lost leader reconnect. So
-//! the latest changes come first, and the rest only gets a share of the time.
+//! the latest changes come first, and the rest only gets a share of the time. Later relists have work to find and do not pause.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -27,12 +27,21 @@ pub(super) struct Relist {
     sweep: Sweep,
     /// The keys that were queued so far. Without this, a set would be reconciled again for every slice of its pods.
     queued: HashSet<WorkItem>,
+    is_paced: bool,
     n_listed: usize,
     /// The end of the pause, on the monotonic clock.
     pub(super) resumes_at: Duration,
 }
 
 impl Relist {
+    /// The first relist of a leader.
+    pub(super) fn paced() -> Self {
+        Self {
+            is_paced: true,
+            ..Self::default()
+        }
+    }
+
     pub(super) fn add(&mut self, resources: Vec<ResourceId>) {
         self.sweep.add(resources);
         self.queued.clear();
@@ -44,7 +53,7 @@ impl Relist {
 
     /// Starts the pause after a slice that was processed from `start` until `now`.
     pub(super) fn pause(&mut self, start: Duration, now: Duration) {
-        if self.n_listed > UNPACED_OBJECTS {
+        if self.is_paced && self.n_listed > UNPACED_OBJECTS {
             self.resumes_at = now + (now.saturating_sub(start) * PAUSE_FACTOR).min(MAX_PAUSE);
         }
     }
@@ -114,7 +123,7 @@ mod tests {
         let resumes_at = |n_listed: usize, now: Duration| {
             let mut relist = Relist {
                 n_listed,
-                ..Relist::default()
+                ..Relist::paced()
             };
             relist.pause(Duration::ZERO, now);
             relist.resumes_at
@@ -122,5 +131,15 @@ mod tests {
         assert_eq!(resumes_at(UNPACED_OBJECTS, MS), Duration::ZERO);
         assert_eq!(resumes_at(UNPACED_OBJECTS + 1, MS), (1 + PAUSE_FACTOR) * MS);
         assert_eq!(resumes_at(UNPACED_OBJECTS + 1, MAX_PAUSE), 2 * MAX_PAUSE);
+    }
+
+    #[test]
+    fn relist_after_missed_events_does_not_pause() {
+        let mut relist = Relist {
+            n_listed: UNPACED_OBJECTS + 1,
+            ..Relist::default()
+        };
+        relist.pause(Duration::ZERO, MS);
+        assert_eq!(relist.resumes_at, Duration::ZERO);
     }
 }
