@@ -224,7 +224,11 @@ impl Reconciler<'_> {
         let revision = self.old.iter().map(WorkingSet::revision).max().unwrap_or(0) + 1;
         if let Some(mut set) = self.new.take() {
             self.annotate_new(&mut set, revision, true);
-            set.set.spec.min_ready_seconds = self.spec.min_ready_seconds;
+            // Zero and an absent field are the same, and must not make the working copy differ.
+            let seconds = &mut set.set.spec.min_ready_seconds;
+            if seconds.unwrap_or(0) != self.spec.min_ready_seconds.unwrap_or(0) {
+                *seconds = self.spec.min_ready_seconds;
+            }
             self.revision = set.annotation(REVISION).map(str::to_owned);
             let message = format!("Found new replica set \"{}\"", set.name());
             self.progressing_if_unknown("FoundNewReplicaSet", message);
