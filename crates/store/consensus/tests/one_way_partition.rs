@@ -303,6 +303,17 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
             let snapshot = cluster.get(isolated).store().snapshot();
             read.is_err() || snapshot.get(&key("new")).is_some()
         };
+        // Without a term in the request, the old leader relies on heartbeats alone.
+        let written = cluster.get(others[0]).store().snapshot().index();
+        let asking = async {
+            let request = Request {
+                kind: RequestKind::ReadIndex,
+                payload: Bytes::new(),
+            };
+            let inbound = cluster.get(isolated).inbound();
+            let response = inbound.request(others[0], request).await.unwrap();
+            postcard::from_bytes::<Option<u64>>(&response).unwrap()
+        };
         // The first response commits the entry. The old leader would announce that to the other follower before its response.
         let delayed_responses = async {
             network.responding.write().insert((others[0], isolated));
@@ -319,7 +330,8 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
             .await;
             network.cut.write().clear();
         };
-        let (is_fresh, ()) = tokio::join!(reading, delayed_responses);
+        let (is_fresh, next, ()) = tokio::join!(reading, asking, delayed_responses);
+        assert!(next.is_none_or(|next| next > written), "{next:?}");
         assert!(
             is_fresh,
             "a read missed a write that was acknowledged before it"
