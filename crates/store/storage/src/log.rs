@@ -220,6 +220,11 @@ impl LogStore {
         }
     }
 
+    /// Whether the entries from `index` on can be read without the disk at the moment.
+    pub fn is_in_memory(&self, index: u64) -> bool {
+        self.shared.memory.lock().tail.reaches_back_to(index)
+    }
+
     pub fn id_at(&self, index: u64) -> Result<Option<LogId>, Error> {
         Ok(self
             .entries(index..index + 1, usize::MAX)?

@@ -111,7 +111,11 @@ impl LogStorage for LogStore {
     }
 
     fn entries(&self, range: Range<u64>, max_bytes: usize) -> Result<Vec<Entry>, Error> {
-        LogStore::entries(self, range, max_bytes)
+        if self.is_in_memory(range.start) {
+            LogStore::entries(self, range, max_bytes)
+        } else {
+            may_block(|| LogStore::entries(self, range, max_bytes))
+        }
     }
 
     fn bytes_appended(&self) -> u64 {
@@ -194,7 +198,9 @@ impl StoredSnapshot for SnapshotDir {
     }
 
     fn chunks(&self) -> Chunks {
-        Chunks(Box::new(SnapshotDir::chunks(self)))
+        let mut chunks = SnapshotDir::chunks(self);
+        let next = move || may_block(|| chunks.next());
+        Chunks(Box::new(std::iter::from_fn(next)))
     }
 
     fn keep(&self) {

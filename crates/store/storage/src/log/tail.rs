@@ -44,6 +44,12 @@ impl Tail {
         }
     }
 
+    /// Whether all entries from `index` on are in memory.
+    pub(super) fn reaches_back_to(&self, index: u64) -> bool {
+        let first = self.entries.front();
+        first.is_some_and(|first| first.id.index <= index)
+    }
+
     /// Reads a range up to `max_bytes`; `None` unless all of the range is in memory.
     pub(super) fn read(&self, range: Range<u64>, max_bytes: usize) -> Option<Vec<Entry>> {
         let first = self.entries.front()?.id.index;

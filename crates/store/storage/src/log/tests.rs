@@ -40,6 +40,7 @@ fn entries_are_readable_at_once_and_after_a_restart() {
         let log = LogStore::open(&dir).unwrap();
         assert_eq!((log.last(), log.purged(), log.vote()), (None, None, None));
         log.append(entries(1, 0..5), Box::new(|| {}));
+        assert!(log.is_in_memory(0));
         assert_eq!(
             log.entries(1..3, usize::MAX).unwrap(),
             entries(1, 1..3),
@@ -65,6 +66,7 @@ fn entries_are_readable_at_once_and_after_a_restart() {
     assert_eq!(log.entries(0..100, usize::MAX).unwrap(), all);
     assert_eq!(log.id_at(4).unwrap(), id(1, 4));
     log.append(entries(4, 8..9), Box::new(|| {}));
+    assert!(log.is_in_memory(8) && !log.is_in_memory(7));
     assert_eq!(
         log.entries(6..9, usize::MAX).unwrap().len(),
         3,
