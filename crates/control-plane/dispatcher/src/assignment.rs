@@ -28,8 +28,7 @@ use tokio::sync::Notify;
 
 use crate::assignment::references::References;
 
-/// The size of the parts of a complete assignment and of the feed. A part fits into one HTTP/2 frame and one TLS record, and a
-/// busy cluster's round into one part.
+/// The size of the parts of a complete assignment and of the feed. Most parts then fit into one HTTP/2 frame and one TLS record.
 pub(crate) const PART_BYTES: usize = if cfg!(test) { 4 << 10 } else { 15 << 10 };
 /// The size beyond which the pods of a difference go into further messages.
 const POD_MESSAGE_BYTES: usize = 16 << 10;

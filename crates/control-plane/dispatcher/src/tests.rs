@@ -148,6 +148,21 @@ async fn pod_lifecycle_from_binding_to_removal() {
 }
 
 #[tokio::test]
+async fn updated_pod_gets_exactly_the_objects_that_it_refers_to() {
+    let (cluster, mut agent) = start().await;
+    for name in ["old", "new"] {
+        cluster.put("configmaps", "default", name, json!({"data": {}}));
+    }
+    cluster.put("pods", "default", "web", pod_on("n1", "old"));
+    agent.expect(&["configmaps/old", "pods/web"]).await;
+    cluster.put("pods", "default", "web", pod_on("n1", "new"));
+    assert_eq!(
+        names(&agent.assignment().await),
+        ["-configmaps/old", "configmaps/new", "pods/web"]
+    );
+}
+
+#[tokio::test]
 async fn reported_fields_are_managed_by_kubelet() {
     let owned = |object: &Value, subresource: &str| {
         let entries = object["metadata"]["managedFields"].as_array().cloned();
