@@ -16,6 +16,9 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 const SLICES_FIELD: u32 = 4;
 /// A slice remembers as many removed endpoints as it has present ones, and at least this many.
 const MIN_REMOVED: usize = 8;
+/// The limit for a slice's addresses other than the first of each endpoint, which is the only one that Kubernetes gives a
+/// meaning. Each repeats its endpoint's details, so a valid slice could outgrow the largest message that an agent accepts.
+const MAX_FURTHER_ADDRESS_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 4;
 
 /// An address, and the number of earlier endpoints that have it too.
 type EndpointId = (IpAddr, u32);
@@ -59,14 +62,25 @@ impl Slice {
         };
         let mut endpoints = Vec::new();
         let mut occurrences = BTreeMap::<IpAddr, u32>::new();
+        let mut further_bytes = 0;
         for endpoint in slice.endpoints.iter().flatten() {
             // Nodes ignore the names in a slice of the type FQDN.
-            for address in endpoint.addresses.iter().filter_map(|it| it.parse().ok()) {
+            let addresses = endpoint.addresses.iter().filter_map(|it| it.parse().ok());
+            for (idx, address) in addresses.enumerate() {
                 let count = occurrences.entry(address).or_default();
-                let id = (address, *count);
+                let new = SliceEndpoint::new((address, *count), object.revision, Some(endpoint));
+                if idx > 0 {
+                    further_bytes += new.encoded.len();
+                    if further_bytes > MAX_FURTHER_ADDRESS_BYTES {
+                        break;
+                    }
+                }
                 *count += 1;
-                endpoints.push(SliceEndpoint::new(id, object.revision, Some(endpoint)));
+                endpoints.push(new);
             }
+        }
+        if further_bytes > MAX_FURTHER_ADDRESS_BYTES {
+            tracing::warn!(slice = %object.key, "nodes get only the first address of some endpoints of a huge slice");
         }
         endpoints.sort_by_key(|endpoint| endpoint.id);
         Self {

@@ -293,6 +293,23 @@ fn node_catches_up_with_what_changes_while_it_reads_a_shared_pass() {
 }
 
 #[test]
+fn slice_with_many_addresses_per_endpoint_stays_within_the_message_limit() {
+    let cluster = TestCluster::new();
+    let endpoint = |number: u8| {
+        let addresses = Vec::from_iter((0..100).map(|idx| format!("10.0.{number}.{idx}")));
+        let nodes = vec![json!({"name": "n".repeat(250)}); 8];
+        json!({"addresses": addresses, "hints": {"forNodes": nodes}})
+    };
+    let huge = slice((0..50).map(endpoint).collect());
+    cluster.put(ENDPOINT_SLICES, "default", "web-1", huge);
+    let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
+    let mut receiver = Receiver::with_compression(&table, Node::default(), true);
+    let received = receiver.finish().get(ENDPOINT_SLICES, "web-1").unwrap();
+    let last = received["endpoints"].as_array().unwrap().last().unwrap();
+    assert_eq!(last["addresses"], json!(["10.0.49.0"]));
+}
+
+#[test]
 fn position_of_another_history_or_out_of_reach_is_not_resumed() {
     let cluster = TestCluster::new();
     let table = Arc::new(Table::new(cluster.store.clone(), Form::Compact));
