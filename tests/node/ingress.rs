@@ -20,6 +20,8 @@ use crate::workload::{manifest, wait_ready};
 
 const HOST: &str = "web.example.com";
 const PACE: Duration = Duration::from_millis(50);
+/// The requests before and after the update, which show that the load spans all of it.
+const MARGIN: usize = 50;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate for the host, and its Secret.
@@ -170,6 +172,15 @@ impl Load {
         self.failed
             .fetch_add(usize::from(!is_served), Ordering::Relaxed);
     }
+
+    /// Waits until the clients have completed another [`MARGIN`] requests.
+    async fn wait_for_requests(&self) {
+        let wanted = self.sent.load(Ordering::Relaxed) + MARGIN;
+        eventually("the clients complete their requests", || async {
+            (self.sent.load(Ordering::Relaxed) >= wanted).then_some(())
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -237,6 +248,7 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
             }
         }),
     ];
+    load.wait_for_requests().await;
     let image = ["set", "image", "deployment/web", "web=kontiki-sample:v2"];
     kubectl.run(&image).await.unwrap();
     kubectl.apply(&secret).await.unwrap();
@@ -253,12 +265,12 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
         },
     )
     .await;
+    load.wait_for_requests().await;
     load.stop.store(true, Ordering::Relaxed);
     for client in clients {
         client.await.unwrap();
     }
     let (sent, failed) = (&load.sent, &load.failed);
-    assert!(sent.load(Ordering::Relaxed) > 100, "only {sent:?} requests");
     assert_eq!(
         failed.load(Ordering::Relaxed),
         0,

@@ -15,6 +15,17 @@ const NODE_PORT: u16 = 31080;
 /// Eight clients that each send a request every 100 ms, for at least 50 requests per second.
 const CLIENTS: usize = 8;
 const PACE: Duration = Duration::from_millis(100);
+/// The requests before and after the update, which show that the load spans all of it.
+const MARGIN: usize = 50;
+
+/// Waits until the clients have sent another [`MARGIN`] requests.
+async fn wait_for_requests(sent: &AtomicUsize) {
+    let wanted = sent.load(Ordering::Relaxed) + MARGIN;
+    eventually("the clients send their requests", || async {
+        (sent.load(Ordering::Relaxed) >= wanted).then_some(())
+    })
+    .await;
+}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_during_a_rolling_update() {
@@ -57,6 +68,7 @@ async fn no_request_fails_during_a_rolling_update() {
             })
         })
         .collect();
+    wait_for_requests(&sent).await;
     kubectl
         .run(&["set", "image", "deployment/web", "web=kontiki-sample:v2"])
         .await
@@ -73,12 +85,12 @@ async fn no_request_fails_during_a_rolling_update() {
         all_new.then_some(())
     })
     .await;
+    wait_for_requests(&sent).await;
     stop.store(true, Ordering::Relaxed);
     for client in clients {
         client.await.unwrap();
     }
     let (sent, failed) = (sent.load(Ordering::Relaxed), failed.load(Ordering::Relaxed));
-    assert!(sent > 100, "only {sent} requests were sent");
     assert_eq!(failed, 0, "failures among {sent} requests");
 
     let history = kubectl
