@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -13,15 +12,14 @@ use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{Interval, interval};
+use tokio::time::interval;
 use tokio_rustls::TlsConnector;
 
+use crate::load::Load;
 use crate::workload::{manifest, wait_ready};
 
 const HOST: &str = "web.example.com";
 const PACE: Duration = Duration::from_millis(50);
-/// The requests before and after the update, which show that the load spans all of it.
-const MARGIN: usize = 50;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A certificate for the host, and its Secret.
@@ -152,37 +150,6 @@ async fn echo() -> SocketAddr {
     address
 }
 
-/// The stop flag and request counters that all clients share.
-#[derive(Default)]
-struct Load {
-    stop: AtomicBool,
-    sent: AtomicUsize,
-    failed: AtomicUsize,
-}
-
-impl Load {
-    /// Waits for the next tick, and returns false once the load is stopped.
-    async fn next_tick(&self, tick: &mut Interval) -> bool {
-        tick.tick().await;
-        !self.stop.load(Ordering::Relaxed)
-    }
-
-    fn count(&self, is_served: bool) {
-        self.sent.fetch_add(1, Ordering::Relaxed);
-        self.failed
-            .fetch_add(usize::from(!is_served), Ordering::Relaxed);
-    }
-
-    /// Waits until the clients have completed another [`MARGIN`] requests.
-    async fn wait_for_requests(&self) {
-        let wanted = self.sent.load(Ordering::Relaxed) + MARGIN;
-        eventually("the clients complete their requests", || async {
-            (self.sent.load(Ordering::Relaxed) >= wanted).then_some(())
-        })
-        .await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     let cluster = LocalCluster::up(3, 2);
@@ -266,16 +233,11 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     )
     .await;
     load.wait_for_requests().await;
-    load.stop.store(true, Ordering::Relaxed);
+    load.stop();
     for client in clients {
         client.await.unwrap();
     }
-    let (sent, failed) = (&load.sent, &load.failed);
-    assert_eq!(
-        failed.load(Ordering::Relaxed),
-        0,
-        "failures among {sent:?} requests"
-    );
+    load.assert_no_failures();
     check_gateway_api(&kubectl, http).await;
 }
 

@@ -22,6 +22,7 @@ mod idle;
 mod ingress;
 mod install;
 mod kubelet;
+mod load;
 mod node_containers;
 mod outages;
 mod purge;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_tests::{LocalCluster, eventually};
 
+use crate::load::Load;
 use crate::workload::{get, manifest, node_port, wait_ready};
 
 const REPLICAS: u64 = 6;
@@ -15,17 +15,6 @@ const NODE_PORT: u16 = 31080;
 /// Eight clients that each send a request every 100 ms, for at least 50 requests per second.
 const CLIENTS: usize = 8;
 const PACE: Duration = Duration::from_millis(100);
-/// The requests before and after the update, which show that the load spans all of it.
-const MARGIN: usize = 50;
-
-/// Waits until the clients have sent another [`MARGIN`] requests.
-async fn wait_for_requests(sent: &AtomicUsize) {
-    let wanted = sent.load(Ordering::Relaxed) + MARGIN;
-    eventually("the clients send their requests", || async {
-        (sent.load(Ordering::Relaxed) >= wanted).then_some(())
-    })
-    .await;
-}
 
 #[tokio::test(flavor = "multi_thread")]
 async fn no_request_fails_during_a_rolling_update() {
@@ -47,28 +36,20 @@ async fn no_request_fails_during_a_rolling_update() {
     .await;
     assert!(seen.iter().all(|body| body.contains("v1")), "{seen:?}");
 
-    let (stop, sent, failed) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicUsize::new(0)),
-        Arc::new(AtomicUsize::new(0)),
-    );
+    let load = Arc::new(Load::default());
     let clients: Vec<_> = (0..CLIENTS)
         .map(|_| {
-            let (stop, sent, failed) = (stop.clone(), sent.clone(), failed.clone());
+            let load = Arc::clone(&load);
             let address = address.clone();
             spawn(TaskKind::Command, async move {
                 let mut tick = tokio::time::interval(PACE);
-                while !stop.load(Ordering::Relaxed) {
-                    tick.tick().await;
-                    sent.fetch_add(1, Ordering::Relaxed);
-                    if get(&address).await.is_none() {
-                        failed.fetch_add(1, Ordering::Relaxed);
-                    }
+                while load.next_tick(&mut tick).await {
+                    load.count(get(&address).await.is_some());
                 }
             })
         })
         .collect();
-    wait_for_requests(&sent).await;
+    load.wait_for_requests().await;
     kubectl
         .run(&["set", "image", "deployment/web", "web=kontiki-sample:v2"])
         .await
@@ -85,13 +66,12 @@ async fn no_request_fails_during_a_rolling_update() {
         all_new.then_some(())
     })
     .await;
-    wait_for_requests(&sent).await;
-    stop.store(true, Ordering::Relaxed);
+    load.wait_for_requests().await;
+    load.stop();
     for client in clients {
         client.await.unwrap();
     }
-    let (sent, failed) = (sent.load(Ordering::Relaxed), failed.load(Ordering::Relaxed));
-    assert_eq!(failed, 0, "failures among {sent} requests");
+    load.assert_no_failures();
 
     let history = kubectl
         .run(&["rollout", "history", "deployment/web"])
