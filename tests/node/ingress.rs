@@ -237,7 +237,7 @@ async fn no_request_fails_during_a_rolling_update_and_a_certificate_change() {
     for client in clients {
         client.await.unwrap();
     }
-    load.assert_no_failures();
+    load.assert_no_failures("the Ingress");
     check_gateway_api(&kubectl, http).await;
 }
 

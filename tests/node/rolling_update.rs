@@ -71,7 +71,7 @@ async fn no_request_fails_during_a_rolling_update() {
     for client in clients {
         client.await.unwrap();
     }
-    load.assert_no_failures();
+    load.assert_no_failures(&address);
 
     let history = kubectl
         .run(&["rollout", "history", "deployment/web"])

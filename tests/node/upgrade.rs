@@ -1,13 +1,13 @@
 //! `kontiki upgrade` of three replicas and three nodes, first with a binary that does not start, while pods are in use.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_tests::{NewBinary, eventually};
 
 use crate::busybox::{IMAGE, load_busybox};
+use crate::load::Load;
 use crate::workload::{containers, get_within, manifest, node_port, wait_ready};
 
 const NODE_PORT: u16 = 31095;
@@ -96,19 +96,17 @@ async fn upgrade_fails_no_request_and_restarts_no_pod() {
     let (n_rounds, early_failures) = eventually("the clients' logs can be read", clients).await;
     let before = containers(&cluster);
 
-    let stop = Arc::new(AtomicBool::new(false));
-    let load = addresses.map(|address| {
-        let stop = stop.clone();
-        spawn(TaskKind::Command, async move {
-            let (mut n_sent, mut n_failed) = (0, 0);
+    let loads = addresses.map(|address| {
+        let load = Arc::new(Load::default());
+        let counters = Arc::clone(&load);
+        let client = spawn(TaskKind::Command, async move {
             let mut tick = tokio::time::interval(PACE);
-            while !stop.load(Ordering::Relaxed) {
-                tick.tick().await;
-                n_sent += 1;
-                n_failed += usize::from(get_within(REQUEST_TIMEOUT, &address).await.is_none());
+            while counters.next_tick(&mut tick).await {
+                counters.count(get_within(REQUEST_TIMEOUT, &address).await.is_some());
             }
-            (address, n_sent, n_failed)
-        })
+            address
+        });
+        (load, client)
     });
 
     new.sabotage("agent trial crash");
@@ -130,16 +128,16 @@ async fn upgrade_fails_no_request_and_restarts_no_pod() {
     assert!(output.contains("3 of 3"), "{output}");
     assert!(PROCESSES.iter().all(|name| new.runs_as(&cluster, name)));
 
-    stop.store(true, Ordering::Relaxed);
-    for client in load {
-        let (address, n_sent, n_failed) = client.await.unwrap();
-        assert!(
-            n_sent > 10 && n_failed == 0,
-            "{n_failed} of {n_sent} requests to {address} failed"
-        );
+    for (load, client) in loads {
+        load.wait_for_requests().await;
+        load.stop();
+        load.assert_no_failures(&client.await.unwrap());
     }
-    let (n_rounds_after, failures) = eventually("the clients' logs can be read", clients).await;
-    assert!(n_rounds_after > n_rounds + 10);
+    let failures = eventually("the client pods have sent more requests", || async {
+        let (n_rounds_after, failures) = clients().await?;
+        (n_rounds_after > n_rounds + 10).then_some(failures)
+    })
+    .await;
     assert_eq!(failures, early_failures);
     assert_eq!(containers(&cluster), before);
 }
