@@ -61,7 +61,7 @@ pub async fn run(config: ServerConfig, build: BuildInfo) -> Result<()> {
     files::create_private_dir(&config.data_dir)?;
     let identity = Identity::find(&config).await?;
     let authorities = Arc::new(Authorities::load(&config)?);
-    let raft = DedicatedRuntime::start("kontiki-raft", runtime::raft_threads())?;
+    let raft = DedicatedRuntime::raft()?;
     let starting = Consensus::start(consensus_config(&config, &identity, &authorities)?);
     let consensus = raft
         .run(|| spawn(TaskKind::Peer, starting))
@@ -138,7 +138,7 @@ impl Replica {
         renew::set_front_proxy_identity(&authorities, &api)?;
         authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
         let rest = rest(&config, build, &consensus, &contact, &api);
-        let control = DedicatedRuntime::start("kontiki-control", runtime::CONTROL_THREADS)?;
+        let control = DedicatedRuntime::control()?;
         let manager = control.run(|| {
             let options =
                 manager_options(&config, &consensus, &dispatcher, &api, &rest, &authorities);

@@ -5,29 +5,52 @@
 //! sessions use the main one.
 
 use anyhow::{Context as _, Result};
+use tikv_jemalloc_ctl::{Access as _, AsName as _};
 use tokio::runtime::{Builder, Runtime};
 
 /// The controllers and the scheduler get one thread each.
-pub const CONTROL_THREADS: usize = 2;
+const CONTROL_THREADS: usize = 2;
 /// Up to this many cores, Raft has one thread.
 const FEW_CORES: usize = 2;
+/// The allocator's arena that holds the stored objects. It exists however many arenas are configured.
+const STORE_ARENA: u32 = 0;
+const THREAD_ARENA: &[u8] = b"thread.arena\0";
 
 /// With two threads, Raft replicates on one while the other applies a large entry. But they also wake each other several times
 /// for each write, which only pays if there are cores to spare.
-pub fn raft_threads() -> usize {
+fn raft_threads() -> usize {
     let n_cores = std::thread::available_parallelism().map_or(1, usize::from);
     if n_cores <= FEW_CORES { 1 } else { 2 }
+}
+
+/// Raft's threads allocate the stored objects, and their tasks move to a new thread when one waits for the disk. If that thread
+/// had another arena, it could not reuse the holes between the objects in the first, and memory would grow with each move.
+fn use_store_arena() {
+    if let Err(error) = THREAD_ARENA.name().write(STORE_ARENA) {
+        tracing::warn!(%error, "failed to select the allocator's arena; the replica may use more memory");
+    }
 }
 
 /// A tokio runtime that cancels its tasks when it is dropped.
 pub struct DedicatedRuntime(Option<Runtime>);
 
 impl DedicatedRuntime {
+    /// Starts the threads of Raft.
+    pub fn raft() -> Result<Self> {
+        Self::start("kontiki-raft", raft_threads(), use_store_arena)
+    }
+
+    /// Starts the threads of the controllers and the scheduler.
+    pub fn control() -> Result<Self> {
+        Self::start("kontiki-control", CONTROL_THREADS, || {})
+    }
+
     /// `name` is the thread name, which tools such as `top` show.
-    pub fn start(name: &str, n_threads: usize) -> Result<Self> {
+    fn start(name: &str, n_threads: usize, on_thread_start: fn()) -> Result<Self> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(n_threads)
             .thread_name(name)
+            .on_thread_start(on_thread_start)
             .enable_all()
             .build();
         let runtime = runtime.with_context(|| format!("failed to start the {name} threads"))?;
@@ -46,6 +69,30 @@ impl Drop for DedicatedRuntime {
         // This runs in an async task, which must not block on the threads.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn spare_threads_of_raft_use_the_arena_of_the_store() {
+        const N_THREADS: usize = 8;
+        let runtime = DedicatedRuntime::raft().unwrap();
+        // The barrier gives each task a thread of its own.
+        let barrier = std::sync::Arc::new(std::sync::Barrier::new(N_THREADS));
+        let tasks = [(); N_THREADS].map(|()| {
+            let barrier = barrier.clone();
+            let read_arena = move || -> u32 {
+                barrier.wait();
+                THREAD_ARENA.name().read().unwrap()
+            };
+            runtime.run(|| tokio::task::spawn_blocking(read_arena))
+        });
+        for task in tasks {
+            assert_eq!(task.await.unwrap(), STORE_ARENA);
         }
     }
 }
