@@ -75,8 +75,12 @@ spec:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pods_resolve_names_and_network_policies_isolate_them() {
+    check_names_and_policies(&LocalCluster::up(1, 2)).await;
+}
+
+/// Starts pods and Services, resolves their names, and adds and removes a NetworkPolicy.
+pub async fn check_names_and_policies(cluster: &LocalCluster) {
     load_busybox();
-    let cluster = LocalCluster::up(1, 2);
     let kubectl = cluster.kubectl();
     kubectl.apply(&manifest()).await.unwrap();
     for pod in ["web", "db-0", "client", "stranger", "on-host"] {

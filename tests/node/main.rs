@@ -25,6 +25,7 @@ mod kubelet;
 mod load;
 mod node_containers;
 mod outages;
+mod previous_agents;
 mod purge;
 mod registry;
 mod restarts;
