@@ -1,6 +1,6 @@
 //! Agents of an earlier release next to upgraded replicas, as in the middle of a rolling upgrade.
 
-use kontiki_tests::{LocalCluster, eventually, kontiki_binary, previous_binary, wait_for_readyz};
+use kontiki_tests::{LocalCluster, eventually, kontiki_binary, previous_binary};
 
 use crate::dns::check_names_and_policies;
 use crate::workload::{containers, get, manifest, node_port, pods, wait_ready};
@@ -40,10 +40,7 @@ async fn previous_agents_follow_upgraded_replicas() {
 
     cluster.binary = kontiki_binary();
     for id in 1..=3 {
-        let name = format!("server-{id}");
-        cluster.process(&name).stop().await.unwrap();
-        cluster.start_server(&name);
-        wait_for_readyz(&cluster.client_for(id)).await;
+        cluster.restart_server(id).await;
     }
 
     scale(3).await;

@@ -104,6 +104,14 @@ impl LocalCluster {
         self.start("server", name);
     }
 
+    /// Stops a replica, starts it again with the current `binary`, and waits until it is ready.
+    pub async fn restart_server(&self, id: u32) {
+        let name = format!("server-{id}");
+        self.process(&name).stop().await.unwrap();
+        self.start_server(&name);
+        crate::wait_for_readyz(&self.client_for(id)).await;
+    }
+
     /// Starts a single agent, as a service manager would.
     pub fn start_node(&self, name: &str) {
         self.start("agent", name);

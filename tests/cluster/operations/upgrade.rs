@@ -4,7 +4,7 @@ use std::path::Path;
 
 use kontiki_config::STORE;
 use kontiki_state::format::NEWEST;
-use kontiki_tests::{LocalCluster, eventually, kontiki_binary, previous_binary, wait_for_readyz};
+use kontiki_tests::{LocalCluster, eventually, kontiki_binary, previous_binary};
 
 use super::load::Load;
 
@@ -20,11 +20,8 @@ async fn roll(cluster: &mut LocalCluster, binary: &Path, load: &Load) {
         if cluster.leader().await == id {
             cluster.run_ok(&["member", "transfer"]);
         }
-        let name = format!("server-{id}");
-        cluster.process(&name).stop().await.unwrap();
         cluster.binary = binary.to_owned();
-        cluster.start_server(&name);
-        wait_for_readyz(&cluster.client_for(id)).await;
+        cluster.restart_server(id).await;
         load.wait_for_progress().await;
     }
 }
