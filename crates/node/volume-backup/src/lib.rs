@@ -1,0 +1,1 @@
+//! Backups of local volumes, in the repository format of restic.
