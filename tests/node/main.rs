@@ -23,6 +23,7 @@ mod ingress;
 mod install;
 mod kubelet;
 mod load;
+mod local_volumes;
 mod node_containers;
 mod outages;
 mod previous_agents;

@@ -3,6 +3,8 @@
 //!
 //! Not here: binding decisions, and the validation of volumes and claims.
 
+mod local_path;
+
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{
@@ -12,6 +14,10 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 
+pub use self::local_path::{
+    DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, LocalVolumeError, PROVISIONED_BY,
+    claim_reference, local_source, local_volume,
+};
 use crate::pod::resources;
 use crate::quantity::Quantity;
 use crate::scheduling::node_terms_match;

@@ -34,6 +34,7 @@ pub mod uninstall;
 pub mod up;
 pub mod upgrade;
 pub mod version;
+pub mod volume;
 
 /// Kontiki: a highly available container orchestrator that speaks the Kubernetes API.
 #[derive(Debug, Parser)]
@@ -108,6 +109,8 @@ enum Command {
     Encryption(encryption::Args),
     /// Copy images to nodes without a registry
     Image(image::Args),
+    /// List, adopt and delete the directories of local volumes
+    Volume(volume::Args),
     /// Show, renew and revoke certificates, and rotate the certificate authorities
     Certificates(certificates::Args),
     /// Collect status, metrics, logs and configs in one file, without secrets
@@ -161,6 +164,7 @@ impl Cli {
             Command::Upgrade(args) => block_on(upgrade::run(args)),
             Command::Encryption(args) => block_on(encryption::run(args)),
             Command::Image(args) => block_on(image::run(args)),
+            Command::Volume(args) => block_on(volume::run(args)),
             Command::Certificates(args) => block_on(certificates::run(args)),
             Command::Debug(args) => block_on(debug::run(args)),
             Command::Bench(args) => bench::run(args),

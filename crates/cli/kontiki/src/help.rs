@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Applications",
         &[
-            "plan", "apply", "compose", "image", "history", "diff", "undo",
+            "plan", "apply", "compose", "image", "volume", "history", "diff", "undo",
         ],
     ),
     (
@@ -101,6 +101,11 @@ const EXAMPLES: &[(&str, &str)] = &[
     (
         "doctor --strict -o json",
         "for scripts: fail on warnings too",
+    ),
+    ("volume list", "the local volumes of all nodes"),
+    (
+        "volume adopt pvc-1234 --node n1 --claim shop/db",
+        "use a directory whose volume is gone",
     ),
     ("explain deployment/web", "why its pods do not run"),
     ("explain service/web", "why it has no endpoints"),

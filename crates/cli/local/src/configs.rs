@@ -3,7 +3,7 @@
 //! The settings are written last, and nothing is started before. A directory without them contains no complete cluster.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::kubeconfig;
@@ -19,7 +19,8 @@ use super::{clusters, docker};
 pub fn remove_unfinished(layout: &Layout) -> Result<()> {
     let data = layout.data("");
     let mut folders = std::fs::read_dir(&data).into_iter().flatten().flatten();
-    if folders.any(|folder| folder.path().join(STORE).exists()) {
+    let has_data = |dir: &Path| dir.join(STORE).exists() || dir.join("local-volumes").exists();
+    if folders.any(|folder| has_data(&folder.path())) {
         bail!(
             "{} is missing, but the cluster has data; restore the file, or delete the cluster with `kontiki down --purge{}`",
             layout.settings().display(),
@@ -216,5 +217,9 @@ mod tests {
         assert!(error.contains("cluster.toml is missing"), "{error}");
         assert!(error.contains("--purge --data-dir "), "{error}");
         assert!(layout.data("server-1").join(STORE).exists());
+
+        std::fs::remove_dir(layout.data("server-1").join(STORE)).unwrap();
+        std::fs::create_dir_all(layout.data("node-1").join("local-volumes")).unwrap();
+        assert!(remove_unfinished(&layout).is_err());
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use k8s_openapi::api::core::v1::{PersistentVolume, Pod, Secret};
+use k8s_openapi::api::core::v1::{Pod, Secret};
 use kontiki_apimachinery::network_policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_base::resources::{self, ResourceId};
@@ -24,8 +24,6 @@ pub struct ObjectCache {
     /// By uid.
     static_pods: Mutex<BTreeMap<String, Arc<Pod>>>,
     objects: Mutex<BTreeMap<Key, CachedObject>>,
-    /// Volumes that the server has reported as deleted, until they are taken by `take_deleted_volumes`.
-    deleted_volumes: Mutex<Vec<Bytes>>,
     /// Accumulates until `take_network_delta` is called.
     delta: Mutex<NetworkDelta>,
 }
@@ -56,7 +54,6 @@ pub struct ChangedResources {
     pub config: bool,
     pub services: bool,
     pub nodes: bool,
-    pub volumes: bool,
     pub routes: bool,
 }
 
@@ -79,7 +76,6 @@ impl ObjectCache {
                 config: true,
                 services: true,
                 nodes: true,
-                volumes: true,
                 routes: true,
             };
         }
@@ -97,10 +93,10 @@ impl ObjectCache {
                 resources::PODS => changed.pods = true,
                 resources::CONFIG_MAPS
                 | resources::SECRETS
+                | resources::PERSISTENT_VOLUMES
                 | resources::PERSISTENT_VOLUME_CLAIMS => {
                     changed.config = true;
                 }
-                resources::PERSISTENT_VOLUMES => (changed.volumes, changed.config) = (true, true),
                 resources::SERVICES | resources::ENDPOINT_SLICES | network_policy::RESOURCE => {
                     changed.services = true;
                 }
@@ -115,10 +111,8 @@ impl ObjectCache {
                 if objects
                     .get(&key)
                     .is_some_and(|stored| change.uid.is_empty() || stored.uid == change.uid)
-                    && let Some(stored) = objects.remove(&key)
-                    && key.0 == resources::PERSISTENT_VOLUMES
                 {
-                    self.deleted_volumes.lock().push(stored.json);
+                    objects.remove(&key);
                 }
                 continue;
             }
@@ -196,12 +190,6 @@ impl ObjectCache {
             .is_some()
     }
 
-    /// Returns the volumes that were deleted since the last call.
-    pub fn take_deleted_volumes(&self) -> Vec<PersistentVolume> {
-        let texts = std::mem::take(&mut *self.deleted_volumes.lock());
-        texts.iter().filter_map(parse).collect()
-    }
-
     /// Returns the changes for the network since the last call.
     pub fn take_network_delta(&self) -> NetworkDelta {
         std::mem::take(&mut *self.delta.lock())
@@ -233,11 +221,6 @@ impl ObjectCache {
                 ((namespace.clone(), name.clone()), stored.json.clone())
             })
             .collect()
-    }
-
-    pub fn list<T: DeserializeOwned>(&self, resource: &ResourceId) -> Vec<T> {
-        let all = self.list_with_names(resource).into_iter();
-        all.map(|(_, object)| object).collect()
     }
 
     pub fn list_with_names<T: DeserializeOwned>(
@@ -284,26 +267,6 @@ mod tests {
 
     fn uids(cache: &ObjectCache) -> Vec<String> {
         cache.pods().into_keys().collect()
-    }
-
-    #[test]
-    fn volume_counts_as_deleted_only_after_an_explicit_removal() {
-        let volume = |present| AssignmentChange {
-            resource: resources::PERSISTENT_VOLUMES.to_string(),
-            namespace: String::new(),
-            ..change("v", "1", present)
-        };
-        let cache = ObjectCache::default();
-        cache.apply(true, vec![volume(true)]);
-        cache.apply(true, Vec::new());
-        assert!(
-            cache.take_deleted_volumes().is_empty(),
-            "the rest may follow"
-        );
-        cache.apply(false, vec![volume(true)]);
-        cache.apply(false, vec![volume(false)]);
-        assert_eq!(cache.take_deleted_volumes().len(), 1);
-        assert!(cache.take_deleted_volumes().is_empty());
     }
 
     #[test]

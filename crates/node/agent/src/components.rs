@@ -138,8 +138,8 @@ impl Components {
             pulls: PullTracker::default(), pulled: PullRecords::default()
         });
         let volumes = Arc::new(wire! {
-            VolumeManager: node, cache, csi, tokens, api_client;
-            trust_bundles: Default::default(), certificates: Default::default()
+            VolumeManager: node, cache, csi, tokens, api_client, events;
+            local_path: Default::default(), trust_bundles: Default::default(), certificates: Default::default()
         });
         let http_api =
             Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes });

@@ -23,7 +23,7 @@ use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 pub use crate::stats::StatsSampler;
 use crate::stats::{metrics, summary};
-use crate::volumes::VolumeManager;
+use crate::volumes::{VolumeManager, local_path};
 
 const JSON: &str = "application/json";
 
@@ -46,7 +46,7 @@ impl HttpApi {
         if *request.method() == Method::POST
             && let Some(call) = path.strip_prefix("/csi/")
         {
-            return drivers::call(&self.volumes.csi, call, request).await;
+            return drivers::call(&self.volumes, call, request).await;
         }
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");
@@ -60,6 +60,13 @@ impl HttpApi {
         let (content_type, body) = match path.as_str() {
             "/healthz" | "/healthz/ping" => (TEXT, "ok".to_owned()),
             "/images" => return images::list(&*self.runtime).await,
+            "/volumes" => match local_path::list(&self.node) {
+                Ok(directories) => (JSON, directories.to_string()),
+                Err(error) => {
+                    let message = format!("failed to list the volumes' directories: {error}\n");
+                    return respond(StatusCode::INTERNAL_SERVER_ERROR, TEXT, message);
+                }
+            },
             "/pods" | "/runningpods" => (JSON, self.pods()),
             "/metrics" => {
                 // Without the engine, the agent's own metrics are all the more important.

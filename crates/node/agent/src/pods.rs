@@ -7,7 +7,7 @@ pub(crate) mod shutdown;
 pub(crate) mod static_pods;
 pub(crate) mod worker;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ use crate::pods::admission::{Rejection, is_new, pods_to_preempt};
 use crate::pods::worker::checkpoint::{self, Checkpoint};
 use crate::pods::worker::mailbox::{Eviction, Mailbox};
 use crate::pods::worker::{Worker, WorkerDeps, teardown};
-use crate::volumes::{claims, dirs};
+use crate::volumes::dirs;
 use crate::{csi, devices};
 
 /// Interval at which all containers are listed, in case engine events were lost.
@@ -116,11 +116,6 @@ impl PodManager {
                 }
             }
             METRICS.agent_pods.set(workers.len() as u64);
-        }
-        if changed.volumes {
-            let gone = self.deps.cache.take_deleted_volumes();
-            gone.iter()
-                .for_each(|volume| claims::remove(&self.deps.node, volume));
         }
         if changed.config {
             workers.values().for_each(|entry| entry.mailbox.config());
@@ -377,14 +372,12 @@ impl PodManager {
 
     /// Has the workers list their containers periodically, one after the other, in case an event was missed.
     pub async fn relist_periodically(self: Arc<Self>) {
-        let mut orphans = BTreeSet::new();
         loop {
             tokio::time::sleep(RELIST_PERIOD).await;
             for mailbox in self.mailboxes() {
                 mailbox.relist();
                 tokio::time::sleep(RELIST_GAP).await;
             }
-            orphans = claims::sweep(&self.deps.node, &self.deps.cache, &orphans);
             if let Err(error) = self.sweep().await {
                 tracing::debug!(%error, "failed to remove orphaned pods");
             }

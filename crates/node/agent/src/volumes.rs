@@ -11,12 +11,14 @@ pub(crate) mod fill;
 pub(crate) mod host_path;
 pub(crate) mod image_volume;
 mod keys;
+pub(crate) mod local_path;
 pub(crate) mod nfs;
 pub(crate) mod ownership;
 pub(crate) mod pod_certificates;
 pub(crate) mod projected;
 pub(crate) mod sub_path;
 pub(crate) mod tokens;
+mod tree;
 pub(crate) mod trust_bundles;
 
 use std::path::PathBuf;
@@ -31,9 +33,11 @@ use super::pod::PodExt as _;
 use crate::cache::ObjectCache;
 use crate::csi;
 use crate::csi::CsiDrivers;
+use crate::events::EventRecorder;
 use crate::node::NodeInfo;
 use crate::session::api_client::ApiClient;
 use crate::volumes::dirs::volume_dir;
+use crate::volumes::local_path::LocalPathDriver;
 use crate::volumes::pod_certificates::PodCertificates;
 use crate::volumes::tokens::TokenManager;
 use crate::volumes::trust_bundles::TrustBundles;
@@ -44,6 +48,8 @@ pub struct VolumeManager {
     pub csi: Arc<CsiDrivers>,
     pub tokens: Arc<TokenManager>,
     pub api_client: Arc<ApiClient>,
+    pub events: Arc<EventRecorder>,
+    pub local_path: LocalPathDriver,
     pub trust_bundles: TrustBundles,
     pub certificates: PodCertificates,
 }
@@ -100,7 +106,7 @@ impl VolumeManager {
             return Ok(());
         }
         if let Some(claim) = claims::name(pod, volume) {
-            return claims::ensure(&self.node, &self.cache, pod, &claim);
+            return claims::ensure(self, pod, &claim);
         }
         let files = projected::files(self, pod, addresses, volume)?;
         // A volume that is already on disk stays there, because containers have mounted it.

@@ -5,6 +5,7 @@ mod cluster;
 mod local;
 mod machine;
 mod report;
+mod volumes;
 mod workloads;
 
 use std::path::PathBuf;

@@ -1,18 +1,20 @@
 //! Claims and their volumes (upstream's `persistentvolume` controller), in two control loops: `claims` finds or provisions a
 //! volume for each claim, and `volumes` maintains the phase of a volume and reclaims it after its claim is deleted.
-//! `kontiki_apimachinery::volumes` decides which volume fits, `local_path` is the built-in provisioner, and `csi` makes the calls
-//! of drivers without sidecar containers.
+//! `kontiki_apimachinery::volumes` decides which volume fits, `local_path` and `directories` are the built-in provisioner, and
+//! `csi` makes the calls of drivers without sidecar containers.
 //!
 //! Both sides of a binding are written in one transaction, so unlike upstream there are no half-finished bindings. A claim
 //! that waits for its first consumer is bound after the scheduler has annotated it with the selected node.
 
 mod claims;
 mod csi;
+mod directories;
 mod local_path;
 mod refusals;
 mod volumes;
 
 pub use claims::ClaimBinder;
+use kontiki_apimachinery::volumes::PROVISIONED_BY;
 pub use local_path::class as local_path_class;
 use serde_json::{Value, json};
 pub use volumes::{VolumePhases, is_left_to_driver};
@@ -21,8 +23,7 @@ pub use volumes::{VolumePhases, is_left_to_driver};
 const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 /// The annotation of a claim that has been bound. If its volume is missing, it is lost.
 const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// The annotation with the provisioner that created a volume.
-const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+
 fn annotation<'a>(
     annotations: Option<&'a std::collections::BTreeMap<String, String>>,
     name: &str,

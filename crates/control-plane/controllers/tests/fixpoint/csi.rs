@@ -16,10 +16,10 @@ const DRIVERS: &str = "csidrivers.storage.k8s.io";
 const DRIVER: &str = "disks.example.com";
 
 /// The method and the request of each call to the driver.
-type Calls = Rc<RefCell<Vec<(String, Value)>>>;
+pub type Calls = Rc<RefCell<Vec<(String, Value)>>>;
 
 /// Installs a fake driver that records its calls.
-fn fake_driver(
+pub fn fake_driver(
     world: &mut World,
     respond: impl Fn(&str, &Value) -> Result<Value, String> + 'static,
 ) -> Calls {
@@ -36,7 +36,7 @@ fn fake_driver(
     calls
 }
 
-fn methods(calls: &Calls) -> Vec<String> {
+pub fn methods(calls: &Calls) -> Vec<String> {
     let calls = calls.borrow();
     calls.iter().map(|(method, _)| method.clone()).collect()
 }
@@ -209,7 +209,7 @@ fn preprovisioned_volume_is_detached_but_not_deleted() {
     world.delete("pods", "default", "user");
     world.delete_and_settle(CLAIMS, "default", "data");
     let volume = world.get(VOLUMES, "", "disk").unwrap();
-    assert_eq!(volume["status"]["phase"], "Failed");
+    assert_eq!(volume["status"]["phase"], "Released");
     let expected = ["ControllerPublishVolume", "ControllerUnpublishVolume"];
     assert_eq!(methods(&calls), expected);
     assert_eq!(calls.borrow()[1].1["secrets"], json!({}));

@@ -127,6 +127,7 @@ fn claims_scenario(world: &mut World) {
                 "resources": {"requests": {"storage": "1Gi"}}},
         })
     };
+    crate::csi::fake_driver(world, |_, _| Ok(json!({})));
     for (name, policy) in [("kept", "Retain"), ("spare", "Delete")] {
         let volume = json!({
             "metadata": {"name": name},

@@ -13,6 +13,7 @@ mod fault_scenarios;
 mod faults;
 mod ingress;
 mod jobs;
+mod local_volumes;
 mod managed_fields;
 mod rollouts;
 mod trust_bundles;

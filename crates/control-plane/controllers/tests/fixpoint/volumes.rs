@@ -105,6 +105,7 @@ fn prebound_volumes_and_claims_wait_for_their_partner() {
 #[test]
 fn local_path_volume_is_provisioned_expanded_and_deleted() {
     let mut world = with_node();
+    crate::csi::fake_driver(&mut world, |_, _| Ok(json!({})));
     let mut open = claim("");
     open["spec"]
         .as_object_mut()

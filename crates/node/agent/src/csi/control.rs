@@ -5,6 +5,7 @@
 
 use std::path::PathBuf;
 
+use kontiki_apimachinery::volumes::LOCAL_PATH;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -17,14 +18,23 @@ use super::messages::{
     connect,
 };
 use crate::csi::CsiDrivers;
+use crate::volumes::VolumeManager;
 
 /// Calls a driver and returns its response or its error as JSON.
-pub async fn serve(csi: &CsiDrivers, driver: &str, method: &str, request: &[u8]) -> Value {
-    let result = match csi.get(driver) {
-        Ok(driver) => dispatch(csi, &driver, method, request).await,
-        Err(error) => Err(Status::unavailable(error.to_string())),
+pub async fn serve(volumes: &VolumeManager, driver: &str, method: &str, request: &[u8]) -> Value {
+    let result = async {
+        if driver == LOCAL_PATH {
+            let request = parse_request(request)?;
+            return volumes
+                .local_path
+                .call(&volumes.node, method, &request)
+                .await;
+        }
+        let driver = volumes.csi.get(driver);
+        let driver = driver.map_err(|error| Status::unavailable(error.to_string()))?;
+        dispatch(&volumes.csi, &driver, method, request).await
     };
-    result.unwrap_or_else(
+    result.await.unwrap_or_else(
         |status| json!({"error": {"code": status.code() as i32, "message": status.message()}}),
     )
 }

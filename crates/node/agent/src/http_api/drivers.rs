@@ -5,11 +5,12 @@ use http_body_util::{BodyExt as _, Limited};
 use kontiki_base::limits::RPC_MESSAGE_BYTES;
 
 use super::{Body, HttpResponse, JSON, TEXT, respond};
-use crate::csi::{CsiDrivers, control};
+use crate::csi::control;
+use crate::volumes::VolumeManager;
 
 /// Errors of the driver are returned in the body of a 200 response.
 pub(super) async fn call<B: Body>(
-    csi: &CsiDrivers,
+    volumes: &VolumeManager,
     call: &str,
     request: Request<B>,
 ) -> HttpResponse {
@@ -21,7 +22,7 @@ pub(super) async fn call<B: Body>(
         .await
     {
         Ok(body) => {
-            let answer = control::serve(csi, driver, method, &body.to_bytes()).await;
+            let answer = control::serve(volumes, driver, method, &body.to_bytes()).await;
             respond(StatusCode::OK, JSON, answer.to_string())
         }
         Err(error) => respond(StatusCode::BAD_REQUEST, TEXT, format!("{error}\n")),

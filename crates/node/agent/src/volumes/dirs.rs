@@ -25,10 +25,11 @@ pub fn remove(dir: &Path) -> io::Result<()> {
     for point in mounts_below(dir)?.iter().rev() {
         umount2(point, MntFlags::MNT_DETACH).map_err(io::Error::from)?;
     }
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        removed => removed,
-    }
+    let Some((parent, name)) = dir.parent().zip(dir.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    // Joining `.` turns the empty parent of a relative path into the working directory.
+    super::tree::remove(&fs::File::open(parent.join("."))?, name)
 }
 
 /// Whether a directory is a mount point, after resolving symbolic links.

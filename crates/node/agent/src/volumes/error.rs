@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 
 use kontiki_apimachinery::quantity;
+use kontiki_apimachinery::volumes::DIRECTORY_STATE;
 
 use crate::containers::downward_api;
 use crate::csi;
@@ -43,6 +44,11 @@ pub enum Error {
     BoundElsewhere { volume: String, claim: String },
     #[error("path \"{0}\" does not exist")]
     MissingPath(PathBuf),
+    #[error(
+        "the directory {path} of persistentvolume \"{volume}\" is missing; mount its disk or restore it from a backup, or \
+         start empty with `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
+    )]
+    LostDirectory { volume: String, path: PathBuf },
     #[error("{0} is an invalid volume type")]
     InvalidHostPathType(String),
     #[error("hostPath type check failed: {0} is not {1}")]

@@ -49,6 +49,7 @@ pub async fn check(report: &mut Report, config: &ClientConfig) {
     if let Some(n) = visit(report, &client, "pods", check_pod).await {
         report.ok("pods", format!("{}, none in trouble", counted(n, "pod")));
     }
+    super::volumes::check(report, &client).await;
 }
 
 /// Checks all objects of a resource. Returns their number if there were no findings.

@@ -36,6 +36,7 @@ const AGENT_FILES: &[&str] = &[
     "pulled-images",
     "seccomp",
     "static-pods",
+    "volume-claims",
 ];
 /// What all roles create. If several have the same directory, these go with the last one.
 const COMMON_FILES: &[&str] = &["config-checked", "upgrade", "replicas", "pki"];

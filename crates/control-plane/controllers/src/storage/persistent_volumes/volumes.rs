@@ -7,7 +7,7 @@ use kontiki_base::resources::{
 };
 use serde_json::{Value, json};
 
-use super::{BY_CONTROLLER, PROVISIONED_BY, annotation, csi, local_path};
+use super::{BY_CONTROLLER, PROVISIONED_BY, annotation, csi, directories, local_path};
 use crate::framework::prelude::*;
 use crate::storage::csi::{volume_of_attachment, volumes_of_driver};
 
@@ -46,10 +46,11 @@ impl Controller for VolumePhases {
         )?;
         match claim.filter(|claim| claim.uid() == uid) {
             None => release(view, &volume, &mut plan)?,
+            Some(claim) if claim_volume_name(&claim) == volume.name() => {
+                directories::confirm(view, &volume, &mut plan)?;
+            }
             // `ClaimBinder` writes both sides of the binding.
-            Some(claim)
-                if claim_volume_name(&claim) == volume.name()
-                    || claim_volume_name(&claim).is_empty() => {}
+            Some(claim) if claim_volume_name(&claim).is_empty() => {}
             Some(_) => unbind(view, &volume, &mut plan)?,
         }
         Ok(plan)
@@ -101,7 +102,7 @@ pub fn is_left_to_driver(view: &View<'_>, volume: &PersistentVolume) -> Result<b
     let spec = volume.spec.as_ref();
     let policy = spec.and_then(|spec| spec.persistent_volume_reclaim_policy.as_deref());
     let is_over = is_released(volume) && policy == Some("Delete");
-    Ok(is_over && csi::deleter(view, volume)?.is_some())
+    Ok(is_over && (directories::is_provisioned(volume) || csi::deleter(view, volume)?.is_some()))
 }
 
 /// Marks a volume whose claim is gone as released, then applies its reclaim policy.
@@ -117,11 +118,13 @@ fn release(
     let spec = volume.spec.clone().unwrap_or_default();
     let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
     match spec.persistent_volume_reclaim_policy.as_deref() {
-        Some("Delete") if provisioner == Some(local_path::PROVISIONER) => {
-            plan.delete(&volume.object)
+        Some("Delete") if directories::is_provisioned(volume) => {
+            directories::delete(view, volume, plan)?;
         }
-        // The provisioner that has created a volume also deletes it.
-        Some("Delete") if provisioner.is_some() => csi::delete(view, volume, plan)?,
+        // The provisioner that has created a volume also deletes it. A CSI volume without one stays released.
+        Some("Delete") if provisioner.is_some() || spec.csi.is_some() => {
+            csi::delete(view, volume, plan)?;
+        }
         Some("Delete") => fail(
             view,
             volume,

@@ -10,6 +10,7 @@ use crate::world::{World, template};
 fn claims_scenario(world: &mut World) {
     const CLASSES: &str = "volumeattributesclasses.storage.k8s.io";
     let gold = json!({"metadata": {"name": "gold"}, "driverName": "disks"});
+    crate::csi::fake_driver(world, |_, _| Ok(json!({})));
     world.create(CLASSES, gold);
     let claim = json!({"accessModes": ["ReadWriteOnce"], "storageClassName": "local-path",
         "volumeAttributesClassName": "gold", "resources": {"requests": {"storage": "1Gi"}}});

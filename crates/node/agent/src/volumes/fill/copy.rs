@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind};
-use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::{Path, PathBuf};
 
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, open, openat, renameat};
-use nix::sys::stat::{Mode, UtimensatFlags, fstatat, futimens, mkdirat, utimensat};
+use nix::sys::stat::{Mode, UtimensatFlags, futimens, mkdirat, utimensat};
 use nix::sys::time::TimeSpec;
-use nix::unistd::{Gid, Uid, UnlinkatFlags, fchownat, linkat, symlinkat, unlinkat};
+use nix::unistd::{Gid, Uid, fchownat, linkat, symlinkat};
 
 use super::attributes;
 use crate::volumes::sub_path::open_plain;
+use crate::volumes::tree::{all_names, exists, names, open_dir, remove};
 
 /// The start of the name of an incomplete copy. Several can exist in a volume of a file server.
 const INCOMPLETE: &str = ".kontiki-fill-";
@@ -44,7 +44,7 @@ impl EmptyVolume {
         };
         let own = OsString::from(format!("{INCOMPLETE}{id}"));
         if exists(&root, &own) {
-            remove(&root, &own, 0)?;
+            remove(&root, &own)?;
         }
         let other = names(&root)?.find(|name| !name.as_ref().is_ok_and(|it| is_incomplete(it)));
         if other.transpose()?.is_none() {
@@ -70,7 +70,7 @@ impl EmptyVolume {
         }
         if let Err(error) = self.write(stage, &found) {
             // If this fails too, the next attempt repeats it.
-            let _ = remove(&self.root, &self.own, 0);
+            let _ = remove(&self.root, &self.own);
             return Err(error);
         }
         move_up(&self.root)?;
@@ -198,23 +198,9 @@ fn move_up(root: &File) -> io::Result<()> {
         }
     }
     for name in all_names(root)?.iter().filter(|name| is_incomplete(name)) {
-        remove(root, name, 0)?;
+        remove(root, name)?;
     }
-    remove(root, OsStr::new(COMPLETE), 0)
-}
-
-fn remove(dir: &File, name: &OsStr, depth: usize) -> io::Result<()> {
-    match unlinkat(dir, name, UnlinkatFlags::NoRemoveDir) {
-        Err(Errno::EISDIR) => {}
-        Err(Errno::ENOENT) => return Ok(()),
-        removed => return removed.map_err(io::Error::from),
-    }
-    check_depth(depth)?;
-    let inner = open_dir(dir, name)?;
-    for entry in all_names(&inner)? {
-        remove(&inner, &entry, depth + 1)?;
-    }
-    Ok(unlinkat(dir, name, UnlinkatFlags::RemoveDir)?)
+    remove(root, OsStr::new(COMPLETE))
 }
 
 fn check_depth(depth: usize) -> io::Result<()> {
@@ -229,27 +215,9 @@ fn is_incomplete(name: &OsStr) -> bool {
     name.as_encoded_bytes().starts_with(INCOMPLETE.as_bytes())
 }
 
-fn exists(dir: &File, name: &OsStr) -> bool {
-    fstatat(dir, name, AtFlags::AT_SYMLINK_NOFOLLOW).is_ok()
-}
-
-fn open_dir(dir: &File, name: &OsStr) -> io::Result<File> {
-    let flags = OFlag::O_RDONLY | OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC;
-    Ok(File::from(openat(dir, name, flags, Mode::empty())?))
-}
-
 fn create_dir(dir: &File, name: &OsStr) -> io::Result<File> {
     mkdirat(dir, name, Mode::S_IRWXU)?;
     open_dir(dir, name)
-}
-
-fn names(dir: &File) -> io::Result<impl Iterator<Item = io::Result<OsString>> + use<>> {
-    let entries = fs::read_dir(format!("/proc/self/fd/{}", dir.as_raw_fd()))?;
-    Ok(entries.map(|entry| entry.map(|entry| entry.file_name())))
-}
-
-fn all_names(dir: &File) -> io::Result<Vec<OsString>> {
-    names(dir)?.collect()
 }
 
 #[cfg(test)]

@@ -17,7 +17,9 @@ use k8s_openapi::api::core::v1::{
 use k8s_openapi::api::storage::v1::StorageClass;
 use kontiki_apimachinery::meta::{add_finalizer, remove_finalizer};
 use kontiki_apimachinery::quantity::{Format, Quantity};
-use kontiki_apimachinery::volumes::{claim_class_name, class_allows_node, requested_storage};
+use kontiki_apimachinery::volumes::{
+    claim_class_name, claim_reference, class_allows_node, requested_storage,
+};
 use serde_json::{Value, json};
 
 use super::{DELETION_SECRET, RETRY_MS};
@@ -141,7 +143,7 @@ impl<'a> VolumeRequest<'a> {
             name: local_path::name_for(claim.uid()),
             spec: PersistentVolumeSpec {
                 access_modes: desired.access_modes,
-                claim_ref: Some(local_path::reference_to(claim)),
+                claim_ref: Some(claim_reference(claim)),
                 mount_options: class.mount_options.clone(),
                 persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
                 storage_class_name: Some(claim_class_name(claim).to_owned()),

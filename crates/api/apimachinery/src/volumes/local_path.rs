@@ -1,0 +1,144 @@
+//! The PersistentVolumes of the built-in provisioner, which are directories of a node.
+//!
+//! A volume has a handle instead of a path, so that each agent decides where it stores its volumes.
+
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{
+    CSIPersistentVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
+    ObjectReference, PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec,
+    VolumeNodeAffinity,
+};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use super::{LOCAL_PATH, NODE_ATTRIBUTE, claim_class_name};
+
+/// The name of the built-in StorageClass.
+pub const LOCAL_PATH_CLASS: &str = "local-path";
+/// The annotation with the provisioner that created a volume.
+pub const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
+/// The annotation of a local-path volume with its [`DirectoryState`].
+pub const DIRECTORY_STATE: &str = "storage.kontiki.io/directory";
+const HOSTNAME: &str = "kubernetes.io/hostname";
+
+/// What the control plane knows about the directory of a local-path volume.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DirectoryState {
+    /// The volume is new, so its directory has yet to be created.
+    Pending,
+    /// The directory has existed. If it is missing, data has been lost.
+    Created,
+    /// The volume has no annotation, because a user or an older version created it.
+    Unknown,
+}
+
+impl DirectoryState {
+    pub const PENDING: &str = "Pending";
+    pub const CREATED: &str = "Created";
+
+    pub fn of(volume: &PersistentVolume) -> Self {
+        let annotations = volume.metadata.annotations.as_ref();
+        match annotations.and_then(|it| it.get(DIRECTORY_STATE)) {
+            Some(state) if state == Self::PENDING => Self::Pending,
+            Some(state) if state == Self::CREATED => Self::Created,
+            _ => Self::Unknown,
+        }
+    }
+}
+
+/// The node and the handle of a local-path volume; `None` for other volumes.
+pub fn local_source(volume: &PersistentVolume) -> Option<(&str, &str)> {
+    let source = volume.spec.as_ref()?.csi.as_ref()?;
+    let node = source.volume_attributes.as_ref()?.get(NODE_ATTRIBUTE)?;
+    (source.driver == LOCAL_PATH).then_some((node.as_str(), source.volume_handle.as_str()))
+}
+
+/// Why a directory cannot be the volume of a claim.
+#[derive(Debug, thiserror::Error)]
+pub enum LocalVolumeError {
+    #[error("the selected node has no label {HOSTNAME}")]
+    NoHostname,
+    #[error("a directory cannot be a volume of mode Block")]
+    Block,
+    #[error(
+        "a directory of one node cannot be mounted {0}: ReadWriteOnce and ReadWriteOncePod are supported"
+    )]
+    AccessMode(String),
+}
+
+/// A `Pending` volume on a node, reserved for a claim and named like its directory. It has no reclaim policy yet.
+pub fn local_volume(
+    claim: &PersistentVolumeClaim,
+    node: &Node,
+    handle: &str,
+) -> Result<PersistentVolume, LocalVolumeError> {
+    let spec = claim.spec.clone().unwrap_or_default();
+    let host = node
+        .metadata
+        .labels
+        .as_ref()
+        .and_then(|it| it.get(HOSTNAME));
+    let host = host.ok_or(LocalVolumeError::NoHostname)?;
+    if spec.volume_mode.as_deref() == Some("Block") {
+        return Err(LocalVolumeError::Block);
+    }
+    let shared = |mode: &&String| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod");
+    if let Some(mode) = spec.access_modes.iter().flatten().find(shared) {
+        return Err(LocalVolumeError::AccessMode(mode.clone()));
+    }
+    let storage = spec.resources.and_then(|it| it.requests?.remove("storage"));
+    let node = node.metadata.name.clone().unwrap_or_default();
+    Ok(PersistentVolume {
+        metadata: ObjectMeta {
+            name: Some(handle.into()),
+            annotations: Some(BTreeMap::from([
+                (PROVISIONED_BY.into(), LOCAL_PATH.into()),
+                (DIRECTORY_STATE.into(), DirectoryState::PENDING.into()),
+            ])),
+            ..ObjectMeta::default()
+        },
+        spec: Some(PersistentVolumeSpec {
+            capacity: storage.map(|storage| BTreeMap::from([("storage".into(), storage)])),
+            access_modes: spec.access_modes,
+            volume_mode: Some("Filesystem".into()),
+            storage_class_name: Some(claim_class_name(claim).to_owned()),
+            claim_ref: Some(claim_reference(claim)),
+            csi: Some(CSIPersistentVolumeSource {
+                driver: LOCAL_PATH.into(),
+                volume_handle: handle.into(),
+                volume_attributes: Some(BTreeMap::from([(NODE_ATTRIBUTE.into(), node)])),
+                ..CSIPersistentVolumeSource::default()
+            }),
+            node_affinity: Some(node_affinity(host)),
+            ..PersistentVolumeSpec::default()
+        }),
+        status: None,
+    })
+}
+
+/// A volume's reference to its claim.
+pub fn claim_reference(claim: &PersistentVolumeClaim) -> ObjectReference {
+    ObjectReference {
+        api_version: Some("v1".into()),
+        kind: Some("PersistentVolumeClaim".into()),
+        namespace: claim.metadata.namespace.clone(),
+        name: claim.metadata.name.clone(),
+        uid: claim.metadata.uid.clone(),
+        ..ObjectReference::default()
+    }
+}
+
+fn node_affinity(host: &str) -> VolumeNodeAffinity {
+    VolumeNodeAffinity {
+        required: Some(NodeSelector {
+            node_selector_terms: vec![NodeSelectorTerm {
+                match_expressions: Some(vec![NodeSelectorRequirement {
+                    key: HOSTNAME.into(),
+                    operator: "In".into(),
+                    values: Some(vec![host.into()]),
+                }]),
+                match_fields: None,
+            }],
+        }),
+    }
+}

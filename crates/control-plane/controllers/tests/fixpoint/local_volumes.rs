@@ -1,0 +1,101 @@
+//! When nodes are asked to create and delete the directories of local-path volumes.
+
+use serde_json::{Value, json};
+
+use crate::csi::{Calls, fake_driver, methods};
+use crate::with_node;
+use crate::world::World;
+
+const CLAIMS: &str = "persistentvolumeclaims";
+const VOLUMES: &str = "persistentvolumes";
+const STATE: &str = "storage.kontiki.io/directory";
+
+/// A world with a bound claim `data` on the node `n1`. Returns the name of its volume, and the calls since it was created.
+fn provisioned() -> (World, String, Calls) {
+    let mut world = with_node();
+    let calls = fake_driver(&mut world, |_, _| Ok(json!({})));
+    let claim = json!({
+        "metadata": {"name": "data", "namespace": "default",
+            "annotations": {"volume.kubernetes.io/selected-node": "n1"}},
+        "spec": {"accessModes": ["ReadWriteOnce"], "storageClassName": "local-path",
+            "resources": {"requests": {"storage": "1Gi"}}},
+    });
+    world.create_and_settle(CLAIMS, claim);
+    let claim = world.get(CLAIMS, "default", "data").unwrap();
+    let name = claim["spec"]["volumeName"].as_str().unwrap().to_owned();
+    assert_eq!(state(&world, &name), "Created");
+    assert_eq!(methods(&calls), ["CreateVolume"]);
+    calls.borrow_mut().clear();
+    (world, name, calls)
+}
+
+fn state(world: &World, name: &str) -> Value {
+    world.get(VOLUMES, "", name).unwrap()["metadata"]["annotations"][STATE].clone()
+}
+
+#[test]
+fn reclaim_policy_decides_whichever_object_is_deleted_first() {
+    for (policy, expected) in [("Delete", &["DeleteVolume"][..]), ("Retain", &[])] {
+        for is_volume_first in [false, true] {
+            let (mut world, name, calls) = provisioned();
+            world.edit_and_settle(VOLUMES, "", &name, |volume| {
+                volume["spec"]["persistentVolumeReclaimPolicy"] = json!(policy);
+            });
+            if is_volume_first {
+                world.delete_and_settle(VOLUMES, "", &name);
+                assert!(calls.borrow().is_empty(), "the claim still uses it");
+            }
+            world.delete_and_settle(CLAIMS, "default", "data");
+            if policy == "Retain" && !is_volume_first {
+                world.delete_and_settle(VOLUMES, "", &name);
+            }
+            assert!(world.get(VOLUMES, "", &name).is_none());
+            assert_eq!(methods(&calls), expected, "{policy} {is_volume_first}");
+        }
+    }
+}
+
+#[test]
+fn released_volume_stays_until_its_node_has_deleted_it_or_is_gone() {
+    let (mut world, name, _) = provisioned();
+    fake_driver(&mut world, |_, _| Err("no connection".to_owned()));
+    world.delete_and_settle(CLAIMS, "default", "data");
+    let volume = world.get(VOLUMES, "", &name).unwrap();
+    assert_eq!(volume["status"]["phase"], "Released");
+
+    world.delete_and_settle("nodes", "", "n1");
+    world.advance(15_000);
+    assert!(world.get(VOLUMES, "", &name).is_none());
+}
+
+#[test]
+fn directory_that_another_volume_refers_to_is_kept() {
+    let (mut world, name, calls) = provisioned();
+    let mut spec = world.get(VOLUMES, "", &name).unwrap()["spec"].clone();
+    spec.as_object_mut().unwrap().remove("claimRef");
+    world.create_and_settle(VOLUMES, json!({"metadata": {"name": "copy"}, "spec": spec}));
+    world.delete_and_settle(CLAIMS, "default", "data");
+    assert!(world.get(VOLUMES, "", &name).is_none());
+    // No claim has released the copy, so deleting it is no order either.
+    world.delete_and_settle(VOLUMES, "", "copy");
+    assert!(calls.borrow().is_empty());
+}
+
+#[test]
+fn volume_without_a_record_is_marked_once_its_directory_exists() {
+    let (mut world, name, _) = provisioned();
+    let missing = json!({"error": {"code": 5, "message": "the directory does not exist"}});
+    let calls = fake_driver(&mut world, move |_, _| Ok(missing.clone()));
+    world.edit_and_settle(VOLUMES, "", &name, |volume| {
+        volume["metadata"]["annotations"]
+            .as_object_mut()
+            .unwrap()
+            .remove(STATE);
+    });
+    assert_eq!(methods(&calls), ["ControllerGetVolume"]);
+    assert!(state(&world, &name).is_null());
+
+    fake_driver(&mut world, |_, _| Ok(json!({})));
+    world.advance(15_000);
+    assert_eq!(state(&world, &name), "Created");
+}

@@ -1,0 +1,234 @@
+//! The directories of the built-in provisioner's volumes.
+//!
+//! A directory is only deleted on request: by the control plane for a released volume with the reclaim policy `Delete`, or by
+//! `kontiki volume delete`. That no PersistentVolume refers to it means nothing, since a restore may have taken the object away.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::{fs, io};
+
+use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
+use kontiki_apimachinery::volumes::{DirectoryState, local_source};
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tonic::Status;
+
+use super::{Error, VolumeManager, dirs};
+use crate::files::with_path;
+use crate::node::NodeInfo;
+use crate::pod::PodExt as _;
+
+/// The folder of the volumes, in the data directory.
+const VOLUMES: &str = "local-volumes";
+/// The folder with one file for each volume, which names the claim that used it last. It helps to identify a directory whose
+/// PersistentVolume is gone.
+const LAST_CLAIMS: &str = "volume-claims";
+
+/// The handle of a local-path volume on this node.
+pub fn handle<'a>(node: &NodeInfo, volume: &'a PersistentVolume) -> Option<&'a str> {
+    let (owner, handle) = local_source(volume)?;
+    (owner == node.name && is_plain(handle)).then_some(handle)
+}
+
+/// Whether a handle can be a directory's name. Names that begin with a dot are reserved for the agent.
+fn is_plain(handle: &str) -> bool {
+    !handle.is_empty() && !handle.starts_with('.') && !handle.contains('/')
+}
+
+pub fn path(node: &NodeInfo, handle: &str) -> PathBuf {
+    node.data_dir.join(VOLUMES).join(handle)
+}
+
+fn last_claim_path(node: &NodeInfo, handle: &str) -> PathBuf {
+    node.data_dir.join(LAST_CLAIMS).join(handle)
+}
+
+/// Prepares a volume's directory for a pod. A directory that is known to have existed is not created again, because a database
+/// would take the empty one for a new installation.
+pub(super) fn ensure(
+    volumes: &VolumeManager,
+    pod: &Pod,
+    claim: &str,
+    volume: &PersistentVolume,
+    handle: &str,
+) -> Result<(), Error> {
+    let (node, path) = (&volumes.node, path(&volumes.node, handle));
+    if !path.try_exists().map_err(with_path(&path))? {
+        let name = volume.metadata.name.clone().unwrap_or_default();
+        let state = DirectoryState::of(volume);
+        if state == DirectoryState::Created {
+            return Err(Error::LostDirectory { volume: name, path });
+        }
+        create(node, handle).map_err(with_path(&path))?;
+        if state == DirectoryState::Unknown {
+            let path = path.display();
+            let message = format!("volume {name} starts empty, because {path} did not exist");
+            volumes.events.warning(pod, None, "EmptyVolume", &message);
+        }
+    }
+    if let Err(error) = record_claim(node, handle, &format!("{}/{claim}", pod.namespace())) {
+        tracing::debug!(%error, handle, "failed to record a volume's claim");
+    }
+    Ok(())
+}
+
+/// Creates a directory durably, unless it exists.
+fn create(node: &NodeInfo, handle: &str) -> io::Result<()> {
+    let path = path(node, handle);
+    if !path.try_exists()? {
+        dirs::make_dir(&path, 0o777)?;
+    }
+    for parent in [node.data_dir.join(VOLUMES), node.data_dir.clone()] {
+        fs::File::open(parent)?.sync_all()?;
+    }
+    Ok(())
+}
+
+fn record_claim(node: &NodeInfo, handle: &str, claim: &str) -> io::Result<()> {
+    let path = last_claim_path(node, handle);
+    if fs::read_to_string(&path).is_ok_and(|recorded| recorded == claim) {
+        return Ok(());
+    }
+    fs::create_dir_all(node.data_dir.join(LAST_CLAIMS))?;
+    fs::write(path, claim)
+}
+
+fn delete(node: &NodeInfo, handle: &str) -> io::Result<()> {
+    let path = path(node, handle);
+    dirs::remove(&path)?;
+    tracing::info!(path = %path.display(), "deleted a volume's directory");
+    dirs::remove(&last_claim_path(node, handle))
+}
+
+/// The response to `GET /volumes`. A hollow node has no directories, not even those of its volumes, so its list is `null`.
+pub fn list(node: &NodeInfo) -> io::Result<Value> {
+    if !node.writes_files {
+        return Ok(json!({"directories": null}));
+    }
+    let entries: Vec<_> = match fs::read_dir(node.data_dir.join(VOLUMES)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        entries => entries?.collect::<io::Result<_>>()?,
+    };
+    let directories: Vec<Value> = entries
+        .iter()
+        .filter(|entry| entry.path().is_dir())
+        .filter_map(|entry| entry.file_name().into_string().ok())
+        // `lost+found` belongs to a file system that is mounted for the volumes.
+        .filter(|name| is_plain(name) && name != "lost+found")
+        .map(|name| {
+            let last_claim = fs::read_to_string(last_claim_path(node, &name)).ok();
+            json!({"name": name, "lastClaim": last_claim})
+        })
+        .collect();
+    Ok(json!({"directories": directories}))
+}
+
+/// Serves the control plane's calls in the form that CSI drivers have.
+#[derive(Default)]
+pub struct LocalPathDriver {
+    /// Held during a deletion, which goes on if its request times out. The repeated request waits for it.
+    deleting: Arc<Mutex<()>>,
+}
+
+impl LocalPathDriver {
+    pub async fn call(
+        &self,
+        node: &Arc<NodeInfo>,
+        method: &str,
+        request: &Value,
+    ) -> Result<Value, Status> {
+        let handle = request["volume_id"].as_str().unwrap_or_default().to_owned();
+        if !is_plain(&handle) {
+            let message = format!("{handle:?} is not the name of a volume's directory");
+            return Err(Status::invalid_argument(message));
+        }
+        if !node.writes_files {
+            return Ok(json!({}));
+        }
+        let (node, path) = (Arc::clone(node), path(node, &handle));
+        let work = match method {
+            "CreateVolume" => tokio::task::spawn_blocking(move || create(&node, &handle)),
+            "ControllerGetVolume" if path.is_dir() => return Ok(json!({})),
+            "ControllerGetVolume" => return Err(Status::not_found("the directory does not exist")),
+            "DeleteVolume" => {
+                let guard = Arc::clone(&self.deleting).lock_owned().await;
+                tokio::task::spawn_blocking(move || {
+                    let _guard = guard;
+                    delete(&node, &handle)
+                })
+            }
+            other => {
+                let message = format!("unsupported CSI method {other}");
+                return Err(Status::invalid_argument(message));
+            }
+        };
+        match work.await.map_err(io::Error::other).flatten() {
+            Ok(()) => Ok(json!({})),
+            Err(error) => Err(Status::internal(format!("{}: {error}", path.display()))),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_apimachinery::volumes::{DIRECTORY_STATE, LOCAL_PATH};
+    use tonic::Code;
+
+    use super::*;
+    use crate::testing::{TempDir, agent_in};
+
+    fn mount(volumes: &VolumeManager, annotations: Value) -> Result<(), Error> {
+        let source = json!({"driver": LOCAL_PATH, "volumeHandle": "data"});
+        let volume = json!({"metadata": {"name": "pv", "annotations": annotations},
+            "spec": {"csi": source}});
+        let pod = json!({"metadata": {"name": "db", "namespace": "shop", "uid": "u"}});
+        let pod = serde_json::from_value(pod).unwrap();
+        let volume = serde_json::from_value(volume).unwrap();
+        ensure(volumes, &pod, "db-data", &volume, "data")
+    }
+
+    #[tokio::test]
+    async fn lost_directory_is_not_replaced_by_an_empty_one() {
+        let dir = TempDir::new();
+        let agent = agent_in(Some(dir.clone()));
+        let (volumes, path) = (&agent.workers.volumes, path(&agent.node, "data"));
+        let error = mount(volumes, json!({DIRECTORY_STATE: "Created"})).unwrap_err();
+        assert!(matches!(error, Error::LostDirectory { .. }), "{error}");
+        assert!(!path.exists());
+
+        for annotations in [json!({DIRECTORY_STATE: "Pending"}), json!({})] {
+            mount(volumes, annotations).unwrap();
+            mount(volumes, json!({DIRECTORY_STATE: "Created"})).unwrap();
+            fs::remove_dir(&path).unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn directory_is_listed_until_its_deletion_is_requested() {
+        let dir = TempDir::new();
+        let agent = agent_in(Some(dir.clone()));
+        let (node, volumes) = (&agent.node, &agent.workers.volumes);
+        let call = async |method: &str, handle: &str| {
+            let request = json!({"volume_id": handle});
+            let response = volumes.local_path.call(node, method, &request).await;
+            response.err().map(|status| status.code())
+        };
+        let found = call("ControllerGetVolume", "data").await;
+        assert_eq!(found, Some(Code::NotFound));
+        assert_eq!(call("CreateVolume", "data").await, None);
+        assert_eq!(call("ControllerGetVolume", "data").await, None);
+        mount(volumes, json!({})).unwrap();
+        for handle in ["", ".", "..", "data/..", "/"] {
+            let refused = call("DeleteVolume", handle).await;
+            assert_eq!(refused, Some(Code::InvalidArgument), "{handle:?}");
+        }
+        let listed = json!([{"name": "data", "lastClaim": "shop/db-data"}]);
+        assert_eq!(list(node).unwrap()["directories"], listed);
+
+        for _ in 0..2 {
+            assert_eq!(call("DeleteVolume", "data").await, None);
+        }
+        assert_eq!(list(node).unwrap()["directories"], json!([]));
+        assert!(!last_claim_path(node, "data").exists());
+    }
+}
