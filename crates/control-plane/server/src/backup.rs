@@ -1,18 +1,16 @@
 //! Scheduled backups: snapshots that the cluster takes by itself and stores in a folder or in S3, and reading them back.
 //!
 //! ```text
-//! schedule (claims the period in the replicated `record`) ─▶ snapshot ─▶ encryption ─▶ store (`folder`, `s3`) ─▶ retention
+//! schedule (claims the period in the replicated `record`) ─▶ snapshot ─▶ encryption ─▶ store ─▶ retention
 //! ```
 //!
 //! A backup is an ordinary snapshot file, or that file in the age format. It is streamed and never held in memory.
 
 mod encryption;
 mod fetch;
-mod folder;
 mod name;
 mod policy;
 mod record;
-mod s3;
 mod schedule;
 mod store;
 mod timer;

@@ -16,7 +16,7 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 
-use crate::extensions::outbound::{Destination, Identity, Trust};
+use crate::extensions::outbound::{Destination, Identity, Trust, parse_ca_bundle};
 
 mod authorize;
 mod availability;
@@ -58,7 +58,7 @@ impl<'de> Deserialize<'de> for DecodedApiService {
         let trust = if spec["insecureSkipTLSVerify"] == true {
             Trust::Insecure
         } else {
-            Trust::from_ca_bundle(&spec["caBundle"])
+            parse_ca_bundle(&spec["caBundle"])
         };
         Ok(Self(Some(Delegation {
             name: text(&object["metadata"]["name"]),

@@ -7,11 +7,10 @@
 //! Redirects are not followed, and connections are pooled. `guard` lists the forbidden addresses. Connections are opened by a
 //! [`Dialer`], because a replica may have no route to pods.
 
-use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use http::{Method, Request, Response, Uri};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -24,24 +23,22 @@ use kontiki_state::Store;
 
 mod connect;
 mod dial;
-pub mod direct;
 mod guard;
 mod peer;
 mod pool;
 mod resolve;
-mod self_signed;
 #[cfg(test)]
 pub(crate) mod tests;
 mod through_nodes;
-mod tls;
 
 pub use dial::{Address, Dialer, Direct, Io};
 pub(crate) use guard::is_forbidden;
-pub use peer::{Destination, Peer, Trust};
+pub use kontiki_outbound::{Error, Identity, Trust, read_body};
+pub(crate) use peer::parse_ca_bundle;
+pub use peer::{Destination, Peer};
 use pool::Pool;
 pub(crate) use resolve::endpoints;
 pub use through_nodes::ThroughNodes;
-pub use tls::Identity;
 
 pub type Body = UnsyncBoxBody<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
@@ -62,42 +59,6 @@ impl Default for OutboundOptions {
         }
     }
 }
-
-/// Why a request failed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Error {
-    /// The connection or the TLS handshake failed.
-    Unreachable(String),
-    Timeout,
-    /// The response body exceeds this many bytes.
-    TooLarge(usize),
-    /// The response has this unsuccessful status code.
-    Code(u16),
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Unreachable(message) => f.write_str(message),
-            Self::Timeout => f.write_str("context deadline exceeded"),
-            Self::TooLarge(limit) => write!(f, "the response is larger than {limit} bytes"),
-            Self::Code(404) => f.write_str("the server could not find the requested resource"),
-            Self::Code(401) => {
-                f.write_str("the server has asked for the client to provide credentials")
-            }
-            Self::Code(code @ 500..) => write!(
-                f,
-                "an error on the server (code {code}) has prevented the request from succeeding"
-            ),
-            Self::Code(code) => write!(
-                f,
-                "the server responded with the status code {code} but did not return more information"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// The HTTPS client for extensions. It resolves Services through the local store.
 pub(crate) struct Client {
@@ -168,19 +129,4 @@ impl Client {
         request.headers_mut().insert(HOST, host);
         self.send(peer, request).await
     }
-}
-
-/// Reads a whole body of at most `limit` bytes.
-pub async fn read_body(mut body: Incoming, limit: usize) -> Result<Bytes, Error> {
-    let mut bytes = BytesMut::new();
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Error::Unreachable(error.to_string()))?;
-        if let Ok(data) = frame.into_data() {
-            if bytes.len() + data.len() > limit {
-                return Err(Error::TooLarge(limit));
-            }
-            bytes.extend_from_slice(&data);
-        }
-    }
-    Ok(bytes.freeze())
 }

@@ -9,12 +9,11 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, bail};
 use bytes::{Buf as _, Bytes};
 use futures::TryStreamExt as _;
-use kontiki_config::S3Config;
+use kontiki_backup_store::{Content, S3Config, s3_url};
 use tokio::runtime::Handle;
 
 use super::encryption;
-use super::s3::{self, S3};
-use super::store::{Content, Store};
+use super::store::Store;
 
 /// The arguments that select a snapshot.
 #[derive(Debug, Default, clap::Args)]
@@ -72,7 +71,7 @@ impl Source {
     /// Replaces a folder or prefix by the newest backup in it.
     async fn resolve(&self) -> Result<PathBuf> {
         let location = &self.location;
-        let is_single = match s3::url(location) {
+        let is_single = match s3_url(location) {
             Some(url) => url.ends_with(".snapshot") || url.ends_with(".age"),
             None => !location.is_dir(),
         };
@@ -97,10 +96,12 @@ impl Source {
 
     /// Makes a plain, local copy, unless the file is one already.
     async fn copy(&self, path: &Path, scratch_dir: &Path) -> Result<Option<File>> {
-        let url = s3::url(path);
+        let url = s3_url(path);
         let input: Box<dyn Read + Send> = match url.and_then(|url| url.rsplit_once('/')) {
             Some((prefix, file)) => Box::new(Download {
-                content: S3::new(prefix, &self.s3)?.get(file).await?,
+                content: kontiki_backup_store::Store::open(prefix.as_ref(), &self.s3)?
+                    .get(file)
+                    .await?,
                 chunk: Bytes::new(),
                 runtime: Handle::current(),
             }),

@@ -4,10 +4,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use kontiki_backup_store::s3_url;
 use kontiki_config::{BackupConfig, parse_duration};
 
 use super::encryption::Recipients;
-use super::s3;
 use super::store::Store;
 
 /// A validated [`BackupConfig`].
@@ -21,7 +21,7 @@ pub(super) struct Policy {
 impl Policy {
     /// Validates the table and the files that it names. It does not contact the destination, which may be down.
     pub(super) fn new(config: &BackupConfig) -> Result<Self> {
-        let is_s3 = config.to.starts_with(s3::SCHEME);
+        let is_s3 = s3_url(Path::new(&config.to)).is_some();
         ensure!(
             is_s3 || Path::new(&config.to).is_absolute(),
             "backup.to: expected the absolute path of a folder, or s3://BUCKET/PREFIX"

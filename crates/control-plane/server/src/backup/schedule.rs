@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use kontiki_backup_store::Content;
 use kontiki_base::clock::{SharedClock, SystemClock};
 use kontiki_base::metrics::METRICS;
 use kontiki_config::BackupConfig;
@@ -22,7 +23,6 @@ use super::encryption::Recipients;
 use super::name::BackupName;
 use super::policy::Policy;
 use super::record::{Completed, Failure, Record};
-use super::store::Content;
 use super::timer::{HOLDER_TIMEOUT, Timer};
 
 const POLL_PERIOD: Duration = Duration::from_millis(500);

@@ -1,69 +1,72 @@
-//! The destination of backups: a folder, or a prefix in an S3 bucket.
+//! The snapshots at the destination of backups, which may hold other files too.
 
 use std::path::Path;
 
 use anyhow::{Context, Result};
-use bytes::Bytes;
-use futures::stream::BoxStream;
-use kontiki_config::S3Config;
+use kontiki_backup_store::{Content, S3Config};
 
-use super::folder::Folder;
 use super::name::BackupName;
-use super::s3::{self, S3};
 
-/// The bytes of a file. After an error, the file must not appear under its name.
-pub(super) type Content = BoxStream<'static, Result<Bytes>>;
-
-pub(super) enum Store {
-    Folder(Folder),
-    S3(S3),
-}
+pub(super) struct Store(kontiki_backup_store::Store);
 
 impl Store {
     pub(super) fn open(location: &Path, config: &S3Config) -> Result<Self> {
-        Ok(match s3::url(location) {
-            Some(url) => Self::S3(S3::new(url, config)?),
-            None => Self::Folder(Folder(location.to_owned())),
-        })
+        kontiki_backup_store::Store::open(location, config).map(Self)
     }
 
     /// The path or URL of a backup, as `snapshot restore` takes it.
     pub(super) fn location(&self, name: &BackupName) -> String {
-        match self {
-            Self::Folder(folder) => folder.0.join(name.to_string()).display().to_string(),
-            Self::S3(s3) => s3.location(&name.to_string()),
-        }
+        self.0.location(&name.to_string())
     }
 
-    /// Stores a backup completely or not at all, and returns its size.
+    /// Stores a backup completely or not at all, and returns its size. It first removes the incomplete files of this cluster's
+    /// replicas that were killed during a backup.
     pub(super) async fn put(&self, name: &BackupName, content: Content) -> Result<u64> {
-        let stored = match self {
-            Self::Folder(folder) => folder.put(name, content).await,
-            Self::S3(s3) => s3.put(&name.to_string(), content).await,
+        let is_earlier = |file: &str| {
+            BackupName::parse(file)
+                .is_some_and(|other| other.series == name.series && other.number < name.number)
         };
-        stored.with_context(|| format!("cannot write {}", self.location(name)))
+        self.0.remove_incomplete("", is_earlier).await;
+        self.0.put(&name.to_string(), content).await
     }
 
     /// The backups of all clusters, sorted.
     pub(super) async fn list(&self) -> Result<Vec<BackupName>> {
-        let files = match self {
-            Self::Folder(folder) => folder.list().await,
-            Self::S3(s3) => s3.list().await,
-        };
-        let files = files.context("cannot list the backups")?;
-        let mut names: Vec<BackupName> = files
+        let listing = self.0.list_shallow("kontiki-").await;
+        let mut names: Vec<BackupName> = listing
+            .context("cannot list the backups")?
+            .files
             .iter()
-            .filter_map(|it| BackupName::parse(it))
+            .filter_map(|file| BackupName::parse(&file.name))
             .collect();
         names.sort();
         Ok(names)
     }
 
     pub(super) async fn delete(&self, name: &BackupName) -> Result<()> {
-        let deleted = match self {
-            Self::Folder(folder) => folder.delete(&name.to_string()).await,
-            Self::S3(s3) => s3.delete(&name.to_string()).await,
-        };
-        deleted.with_context(|| format!("cannot delete {}", self.location(name)))
+        self.0.delete(&name.to_string()).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::{StreamExt as _, stream};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_backup_removes_only_its_own_clusters_leftovers() {
+        let dir = tempfile::tempdir().unwrap();
+        let name =
+            |series, number| format!("kontiki-{series}-00000{number}-20260101T000000Z.snapshot");
+        let leftovers = ["a", "b"].map(|series| dir.path().join(name(series, 1) + ".partial"));
+        for leftover in &leftovers {
+            std::fs::write(leftover, "").unwrap();
+        }
+        let store = Store::open(dir.path(), &S3Config::default()).unwrap();
+        let name = BackupName::parse(&name("a", 2)).unwrap();
+        store.put(&name, stream::empty().boxed()).await.unwrap();
+        assert_eq!(leftovers.map(|path| path.exists()), [false, true]);
+        assert_eq!(store.list().await.unwrap(), [name]);
     }
 }

@@ -1,5 +1,6 @@
 //! Reads and validates an `AuthenticationConfiguration` of `apiserver.config.k8s.io`, by Kubernetes' rules.
 
+use kontiki_outbound::Trust;
 use serde::Deserialize;
 use serde_json::Value;
 use url::Url;
@@ -7,7 +8,6 @@ use url::Url;
 use super::mapping::{ClaimMappings, ClaimRule, Mapping, UserRule};
 use super::provider::Source;
 use crate::authn::service_accounts::ISSUER as SERVICE_ACCOUNT_ISSUER;
-use crate::extensions::outbound::{Trust, direct};
 
 const KIND: &str = "AuthenticationConfiguration";
 const VERSIONS: [&str; 2] = [
@@ -164,7 +164,7 @@ impl Issuer {
         };
         let trust = match self.certificate_authority.as_str() {
             "" => Trust::System,
-            pem => direct::trust_bundle(pem)
+            pem => Trust::from_pem(pem)
                 .map_err(|error| invalid("issuer.certificateAuthority", error))?,
         };
         Ok(Source {

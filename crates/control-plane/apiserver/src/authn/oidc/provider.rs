@@ -10,6 +10,7 @@ use http::header::{ACCEPT, HeaderValue, LOCATION};
 use http::{HeaderMap, Method};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_outbound::{self as outbound, Trust, direct};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -17,8 +18,6 @@ use tokio::time::{sleep, timeout};
 use url::Url;
 
 use super::jws::Key;
-use crate::extensions::outbound;
-use crate::extensions::outbound::{Trust, direct};
 
 /// Time between fetches, and so the longest time for which a withdrawn key is still accepted.
 const REFRESH_PERIOD: Duration = Duration::from_secs(300);

@@ -1,6 +1,5 @@
 //! Sends one request, over an idle connection or a new one.
 
-use std::error::Error as _;
 use std::sync::Arc;
 
 use http::{Request, Response};
@@ -9,10 +8,11 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use kontiki_base::limits;
 use kontiki_base::task::{TaskKind, spawn};
+use kontiki_outbound::with_cause;
 use rustls::pki_types::ServerName;
 use tokio_rustls::TlsConnector;
 
-use super::{Body, Client, Error, Peer, tls};
+use super::{Body, Client, Error, Peer};
 
 impl Client {
     /// Sends a request. The connection returns to the pool once the response has been read.
@@ -43,7 +43,7 @@ impl Client {
 
     async fn connect(&self, peer: &Peer) -> Result<SendRequest<Body>, Error> {
         let address = self.resolve(&peer.destination).await?;
-        let config = Arc::new(tls::config(peer)?);
+        let config = Arc::new(peer.trust.client_config(peer.identity.as_deref())?);
         let name = ServerName::try_from(peer.destination.server_name())
             .map_err(|error| Error::Unreachable(format!("tls: {error}")))?;
         let dialing = self.options.dialer.dial(&address);
@@ -85,10 +85,4 @@ impl Client {
         });
         response
     }
-}
-
-/// Converts an error, and includes its source in the message.
-pub(super) fn with_cause(message: &hyper::Error) -> Error {
-    let cause = message.source().map(|source| format!(": {source}"));
-    Error::Unreachable(format!("{message}{}", cause.unwrap_or_default()))
 }

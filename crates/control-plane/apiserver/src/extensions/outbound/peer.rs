@@ -8,7 +8,7 @@ use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use url::Url;
 
-use super::tls::Identity;
+use super::{Identity, Trust};
 
 /// Upstream's default port of a Service reference.
 const DEFAULT_PORT: u16 = 443;
@@ -35,18 +35,6 @@ pub enum Destination {
     },
 }
 
-/// The trusted authorities.
-#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
-pub enum Trust {
-    /// The machine's certificate authorities.
-    #[default]
-    System,
-    /// The authorities in this PEM bundle.
-    Bundle(Arc<[u8]>),
-    /// Any certificate is accepted (`insecureSkipTLSVerify`).
-    Insecure,
-}
-
 impl Peer {
     /// Parses a webhook's `clientConfig`, which has passed validation.
     pub fn from_client_config(config: &Value) -> Self {
@@ -61,7 +49,7 @@ impl Peer {
         };
         Self {
             destination,
-            trust: Trust::from_ca_bundle(&config["caBundle"]),
+            trust: parse_ca_bundle(&config["caBundle"]),
             identity: None,
         }
     }
@@ -81,14 +69,12 @@ impl Peer {
     }
 }
 
-impl Trust {
-    /// Parses a base64 `caBundle`. An empty one means the machine's authorities.
-    pub fn from_ca_bundle(bundle: &Value) -> Self {
-        let bundle = bundle.as_str().unwrap_or_default();
-        match base64::engine::general_purpose::STANDARD.decode(bundle) {
-            Ok(pem) if !pem.is_empty() => Self::Bundle(pem.into()),
-            _ => Self::System,
-        }
+/// Parses a base64 `caBundle`. An empty one means the machine's authorities.
+pub(crate) fn parse_ca_bundle(bundle: &Value) -> Trust {
+    let bundle = bundle.as_str().unwrap_or_default();
+    match base64::engine::general_purpose::STANDARD.decode(bundle) {
+        Ok(pem) if !pem.is_empty() => Trust::Bundle(pem.into()),
+        _ => Trust::System,
     }
 }
 

@@ -1,35 +1,36 @@
-//! Backups in an S3 bucket. `rusty-s3` signs the requests and parses the responses.
+//! Files in an S3 bucket. `rusty-s3` signs the requests and parses the responses.
 //!
 //! A signed URL is a credential, so it never appears in an error.
 
+mod config;
 mod credentials;
 
+use std::ops::Range;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt as _, TryStreamExt as _};
-use http::header::{CONTENT_LENGTH, ETAG};
+use http::header::{CONTENT_LENGTH, ETAG, RANGE};
 use http::{HeaderMap, Method, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use kontiki_apiserver::extensions::outbound;
-use kontiki_apiserver::extensions::outbound::{Trust, direct};
 use kontiki_base::clock::SystemClock;
-use kontiki_config::S3Config;
 use kontiki_io::files;
+use kontiki_outbound::{Trust, direct, read_body};
 use md5::{Digest as _, Md5};
 use rusty_s3::actions::{CreateMultipartUpload, ListObjectsV2};
 use rusty_s3::{Bucket, Credentials, S3Action, UrlStyle};
 use tokio::time::{sleep, timeout};
 use url::Url;
 
-use super::store::Content;
+pub use self::config::S3Config;
+use crate::{Content, Depth, Entry, Listing, MAX_LISTED_FILES, MAX_READ_BYTES};
 
-pub(super) const SCHEME: &str = "s3://";
+const SCHEME: &str = "s3://";
 
 /// Size of an upload's parts, one of which is in memory at a time. With S3's limit of parts, a backup may have 156 GiB.
 const PART_BYTES: usize = 16 << 20;
@@ -43,15 +44,15 @@ const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
 /// Size limit of any response other than an object.
 const RESPONSE_BYTES: usize = 8 << 20;
 /// Page limit of a listing. A page has up to 1,000 objects.
-const MAX_PAGES: usize = 1000;
+const MAX_PAGES: usize = MAX_LISTED_FILES / 1000;
 
 /// The location as a URL, if it is in S3.
-pub(super) fn url(location: &Path) -> Option<&str> {
+pub fn url(location: &Path) -> Option<&str> {
     location.to_str().filter(|text| text.starts_with(SCHEME))
 }
 
 /// A prefix in a bucket.
-pub(super) struct S3 {
+pub(crate) struct S3 {
     bucket: Bucket,
     /// Empty, or ending in a slash.
     prefix: String,
@@ -59,7 +60,7 @@ pub(super) struct S3 {
 }
 
 impl S3 {
-    pub(super) fn new(url: &str, config: &S3Config) -> Result<Self> {
+    pub(crate) fn new(url: &str, config: &S3Config) -> Result<Self> {
         let path = url.strip_prefix(SCHEME).unwrap_or(url);
         let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
         let is_name_char = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
@@ -84,12 +85,12 @@ impl S3 {
         Ok(s3)
     }
 
-    pub(super) fn location(&self, file: &str) -> String {
+    pub(crate) fn location(&self, file: &str) -> String {
         format!("{SCHEME}{}/{}", self.bucket.name(), self.key(file))
     }
 
     /// Uploads an object, in parts if it is large, and returns its size.
-    pub(super) async fn put(&self, file: &str, content: Content) -> Result<u64> {
+    pub(crate) async fn put(&self, file: &str, content: Content) -> Result<u64> {
         let (session, key) = (self.session()?, self.key(file));
         let (bucket, credentials) = (&self.bucket, Some(&session.credentials));
         let mut parts = Parts::new(content);
@@ -102,7 +103,7 @@ impl S3 {
         }
         let create = SignedRequest::create_upload(bucket, &session.credentials, &key)?;
         let created = session.retry(create).await?;
-        let created = CreateMultipartUpload::parse_response(created.body())?;
+        let created = CreateMultipartUpload::parse_response(str::from_utf8(created.body())?)?;
         let id = created.upload_id();
         let uploaded = self.upload(&session, &key, id, first, &mut parts).await;
         if uploaded.is_err() {
@@ -137,7 +138,9 @@ impl S3 {
                 let body = complete.clone().body();
                 let response = session.call(complete, body.into()).await?;
                 // This request can fail after its status 200 has been sent.
-                if !response.body().contains("CompleteMultipartUploadResult") {
+                if !String::from_utf8_lossy(response.body())
+                    .contains("CompleteMultipartUploadResult")
+                {
                     return Err(response_error(&response));
                 }
                 return Ok(());
@@ -147,13 +150,15 @@ impl S3 {
     }
 
     /// Downloads an object.
-    pub(super) async fn get(&self, file: &str) -> Result<Content> {
+    pub(crate) async fn get(&self, file: &str) -> Result<Content> {
         let (session, key) = (self.session()?, self.key(file));
         let get = self.bucket.get_object(Some(&session.credentials), &key);
         let request = SignedRequest::new(get, Bytes::new())?;
         let response = with_timeout(session.send(&request)).await?;
         if !response.status().is_success() {
-            return Err(response_error(&with_timeout(read_text(response)).await?));
+            return Err(response_error(
+                &with_timeout(read_all(response, RESPONSE_BYTES)).await?,
+            ));
         }
         let body = response.into_body().into_data_stream();
         let chunks = futures::stream::try_unfold(body, |mut body| async move {
@@ -163,30 +168,63 @@ impl S3 {
         Ok(chunks.fuse().boxed())
     }
 
-    /// The names of the objects directly below the prefix that may be backups.
-    pub(super) async fn list(&self) -> Result<Vec<String>> {
+    /// Downloads an object, or a range of it, into memory.
+    pub(crate) async fn read(&self, file: &str, range: Option<Range<u64>>) -> Result<Bytes> {
+        let (session, key) = (self.session()?, self.key(file));
+        let get = self.bucket.get_object(Some(&session.credentials), &key);
+        let mut request = SignedRequest::new(get, Bytes::new())?;
+        request.response_bytes = usize::try_from(MAX_READ_BYTES)?;
+        let Some(range) = range else {
+            return Ok(session.retry(request).await?.into_body());
+        };
+        let header = format!("bytes={}-{}", range.start, range.end - 1);
+        request.headers.insert(RANGE, header.parse()?);
+        let response = session.retry(request).await?;
+        let is_partial = response.status() == StatusCode::PARTIAL_CONTENT;
+        let bytes = response.into_body();
+        if is_partial {
+            return Ok(bytes);
+        }
+        // HTTP allows a server to ignore the range and send everything.
+        let clamp = |offset| usize::try_from(offset).map_or(bytes.len(), |it| it.min(bytes.len()));
+        Ok(bytes.slice(clamp(range.start)..clamp(range.end)))
+    }
+
+    pub(crate) async fn list(&self, prefix: &str, depth: Depth) -> Result<Listing> {
         let session = self.session()?;
-        let (mut files, mut token) = (Vec::new(), None::<String>);
+        let (mut listing, mut token) = (Listing::default(), None::<String>);
+        let name = |key: &str| Some(key.strip_prefix(&self.prefix)?.to_owned());
         for _ in 0..MAX_PAGES {
             let mut list = self.bucket.list_objects_v2(Some(&session.credentials));
-            list.with_prefix(self.key("kontiki-"));
-            list.with_delimiter("/");
+            list.with_prefix(self.key(prefix));
+            if depth == Depth::Shallow {
+                list.with_delimiter("/");
+            }
             if let Some(token) = token.take() {
                 list.with_continuation_token(token);
             }
             let response = session.call(list, Bytes::new()).await?;
-            let page = ListObjectsV2::parse_response(response.body())?;
-            let keys = page.contents.iter().map(|object| &object.key);
-            files.extend(keys.filter_map(|key| Some(key.strip_prefix(&self.prefix)?.to_owned())));
+            let page = ListObjectsV2::parse_response(str::from_utf8(response.body())?)?;
+            // Web consoles create an empty object for each folder.
+            for object in page.contents.iter().filter(|it| !it.key.ends_with('/')) {
+                let size_bytes = object.size.context("the server lists no sizes")?;
+                let entry = name(&object.key).map(|name| Entry { name, size_bytes });
+                listing.files.extend(entry);
+            }
+            for folder in page.common_prefixes {
+                listing
+                    .folders
+                    .extend(name(folder.prefix.trim_end_matches('/')));
+            }
             token = page.next_continuation_token;
             if token.is_none() {
-                return Ok(files);
+                return Ok(listing);
             }
         }
         bail!("the listing has more than {MAX_PAGES} pages")
     }
 
-    pub(super) async fn delete(&self, file: &str) -> Result<()> {
+    pub(crate) async fn delete(&self, file: &str) -> Result<()> {
         let (session, key) = (self.session()?, self.key(file));
         let delete = self.bucket.delete_object(Some(&session.credentials), &key);
         session.call(delete, Bytes::new()).await.map(drop)
@@ -199,7 +237,7 @@ impl S3 {
     /// Reads the files for every operation, so that they can be replaced without a restart.
     fn session(&self) -> Result<Session> {
         let trust = match &self.config.ca_file {
-            Some(file) => direct::trust_bundle(&files::read(file)?)
+            Some(file) => Trust::from_pem(&files::read(file)?)
                 .with_context(|| format!("cannot use {}", file.display()))?,
             None => Trust::System,
         };
@@ -277,6 +315,8 @@ struct SignedRequest {
     url: Url,
     headers: HeaderMap,
     body: Bytes,
+    /// The size limit of a successful response.
+    response_bytes: usize,
 }
 
 impl SignedRequest {
@@ -297,6 +337,7 @@ impl SignedRequest {
             url: action.sign(SIGNATURE_LIFETIME),
             headers,
             body,
+            response_bytes: RESPONSE_BYTES,
         })
     }
 
@@ -320,6 +361,7 @@ impl SignedRequest {
             url,
             headers: HeaderMap::from_iter([(CONTENT_LENGTH, 0.into())]),
             body: Bytes::new(),
+            response_bytes: RESPONSE_BYTES,
         })
     }
 }
@@ -330,24 +372,27 @@ struct Session {
 }
 
 impl Session {
-    async fn call<'a>(&self, action: impl S3Action<'a>, body: Bytes) -> Result<Response<String>> {
+    async fn call<'a>(&self, action: impl S3Action<'a>, body: Bytes) -> Result<Response<Bytes>> {
         self.retry(SignedRequest::new(action, body)?).await
     }
 
     /// Sends a request until it succeeds, is refused, or has failed too often.
-    async fn retry(&self, request: SignedRequest) -> Result<Response<String>> {
+    async fn retry(&self, request: SignedRequest) -> Result<Response<Bytes>> {
         let is_transient = |status: StatusCode| {
             status.is_server_error() || status == StatusCode::TOO_MANY_REQUESTS
         };
         let mut n_attempts = 0;
         loop {
-            let error =
-                match with_timeout(async { read_text(self.send(&request).await?).await }).await {
-                    Ok(response) if response.status().is_success() => return Ok(response),
-                    Ok(response) if is_transient(response.status()) => response_error(&response),
-                    Ok(response) => return Err(response_error(&response)),
-                    Err(error) => error,
-                };
+            let error = match with_timeout(async {
+                read_all(self.send(&request).await?, request.response_bytes).await
+            })
+            .await
+            {
+                Ok(response) if response.status().is_success() => return Ok(response),
+                Ok(response) if is_transient(response.status()) => response_error(&response),
+                Ok(response) => return Err(response_error(&response)),
+                Err(error) => error,
+            };
             n_attempts += 1;
             if n_attempts == MAX_ATTEMPTS {
                 return Err(error);
@@ -363,11 +408,14 @@ impl Session {
     }
 }
 
-async fn read_text(response: Response<Incoming>) -> Result<Response<String>> {
+async fn read_all(response: Response<Incoming>, limit: usize) -> Result<Response<Bytes>> {
     let (head, body) = response.into_parts();
-    let body = outbound::read_body(body, RESPONSE_BYTES).await?;
-    let text = String::from_utf8_lossy(&body).into_owned();
-    Ok(Response::from_parts(head, text))
+    let limit = if head.status.is_success() {
+        limit
+    } else {
+        RESPONSE_BYTES
+    };
+    Ok(Response::from_parts(head, read_body(body, limit).await?))
 }
 
 async fn with_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
@@ -375,17 +423,33 @@ async fn with_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> 
     finished.context("the S3 server does not respond")?
 }
 
+/// A response that reports a failure.
+#[derive(Debug, thiserror::Error)]
+#[error("the S3 server returned {status}{details}")]
+pub(crate) struct ResponseError {
+    status: StatusCode,
+    details: String,
+}
+
+impl ResponseError {
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND
+    }
+}
+
 /// The code and message of an error response. Its other elements may repeat the signed request.
-fn response_error(response: &Response<String>) -> anyhow::Error {
+fn response_error(response: &Response<Bytes>) -> anyhow::Error {
+    let text = String::from_utf8_lossy(response.body());
     let element = |name: &str| {
-        let (_, rest) = response.body().split_once(&format!("<{name}>"))?;
+        let (_, rest) = text.split_once(&format!("<{name}>"))?;
         Some(format!(": {}", rest.split_once('<')?.0))
     };
     let details: String = ["Code", "Message"]
         .into_iter()
         .filter_map(element)
         .collect();
-    anyhow!("the S3 server returned {}{details}", response.status())
+    let status = response.status();
+    ResponseError { status, details }.into()
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Requests to URLs from the replica's own configuration: OIDC providers and S3 servers.
+//! Requests to URLs from the machine's own configuration: OIDC providers and S3 servers.
 //!
 //! Only the machine's operator can set these URLs, so the restrictions on the addresses of extensions do not apply. Requests
 //! are rare, so each has a connection of its own.
@@ -20,8 +20,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use url::{Position, Url};
 
-use super::connect::with_cause;
-use super::{Destination, Error, Peer, Trust, tls};
+use crate::{Error, Trust, with_cause};
 
 /// Sends a request over HTTP or HTTPS and returns the response's head. The caller limits the time, and follows no redirect.
 /// Errors never contain the URL, whose query may be a credential.
@@ -41,38 +40,27 @@ pub async fn send(
     let headers = request.headers_mut();
     headers.insert(HOST, host.map_err(failed)?);
     headers.insert(USER_AGENT, HeaderValue::from_static("kontiki"));
-    let peer = Peer {
-        destination: Destination::Url(url.clone()),
-        trust: trust.clone(),
-        identity: None,
-    };
-    let connecting = connect(&peer, url.scheme() != "http");
+    let connecting = connect(url, trust);
     let connected = tokio::time::timeout(OUTBOUND_CONNECT_TIMEOUT, connecting).await;
     let mut sender = connected.unwrap_or_else(|_| {
-        let address = peer.destination.authority();
+        let address = authority(url);
         Err(failed(format!("connecting to {address} timed out")))
     })?;
     let response = sender.send_request(request).await;
     response.map_err(|error| with_cause(&error))
 }
 
-/// Checks that PEM text holds at least one usable certificate authority.
-pub fn trust_bundle(pem: &str) -> Result<Trust, Error> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    tls::verifier(pem.as_bytes(), &provider).map_err(Error::Unreachable)?;
-    Ok(Trust::Bundle(pem.as_bytes().into()))
-}
-
-async fn connect(peer: &Peer, is_tls: bool) -> Result<SendRequest<Full<Bytes>>, Error> {
-    let address = peer.destination.authority();
+async fn connect(url: &Url, trust: &Trust) -> Result<SendRequest<Full<Bytes>>, Error> {
+    let address = authority(url);
     let stream = TcpStream::connect(&address)
         .await
         .map_err(|error| failed(format!("cannot connect to {address}: {error}")))?;
-    if !is_tls {
+    if url.scheme() == "http" {
         return handshake(stream).await;
     }
-    let name = ServerName::try_from(peer.destination.server_name()).map_err(failed)?;
-    let stream = TlsConnector::from(Arc::new(tls::config(peer)?))
+    let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
+    let name = ServerName::try_from(host.to_owned()).map_err(failed)?;
+    let stream = TlsConnector::from(Arc::new(trust.client_config(None)?))
         .connect(name, stream)
         .await
         .map_err(|error| failed(format!("TLS handshake with {address} failed: {error}")))?;
@@ -89,6 +77,12 @@ async fn handshake(
         let _ = connection.await;
     });
     Ok(sender)
+}
+
+/// `host:port`, with the scheme's default port if the URL has none.
+fn authority(url: &Url) -> String {
+    let host = url.host_str().unwrap_or_default();
+    format!("{host}:{}", url.port_or_known_default().unwrap_or(443))
 }
 
 fn failed(message: impl ToString) -> Error {

@@ -1,0 +1,72 @@
+//! Outgoing HTTP: [`direct`] sends requests to URLs that the operator has configured, and [`Trust`] decides which servers a TLS
+//! client accepts. The API server's client for webhooks and aggregated APIs builds on the same TLS settings and errors.
+
+pub mod direct;
+mod self_signed;
+mod tls;
+
+use std::error::Error as _;
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt as _;
+use hyper::body::Incoming;
+
+pub use self::tls::{Identity, Trust};
+
+/// Why a request failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Error {
+    /// The connection or the TLS handshake failed.
+    Unreachable(String),
+    Timeout,
+    /// The response body exceeds this many bytes.
+    TooLarge(usize),
+    /// The response has this unsuccessful status code.
+    Code(u16),
+}
+
+impl fmt::Display for Error {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Unreachable(message) => f.write_str(message),
+            Self::Timeout => f.write_str("context deadline exceeded"),
+            Self::TooLarge(limit) => write!(f, "the response is larger than {limit} bytes"),
+            Self::Code(404) => f.write_str("the server could not find the requested resource"),
+            Self::Code(401) => {
+                f.write_str("the server has asked for the client to provide credentials")
+            }
+            Self::Code(code @ 500..) => write!(
+                f,
+                "an error on the server (code {code}) has prevented the request from succeeding"
+            ),
+            Self::Code(code) => write!(
+                f,
+                "the server responded with the status code {code} but did not return more information"
+            ),
+        }
+    }
+}
+
+impl std::error::Error for Error {}
+
+/// Converts an error, and includes its source in the message.
+pub fn with_cause(message: &hyper::Error) -> Error {
+    let cause = message.source().map(|source| format!(": {source}"));
+    Error::Unreachable(format!("{message}{}", cause.unwrap_or_default()))
+}
+
+/// Reads a whole body of at most `limit` bytes.
+pub async fn read_body(mut body: Incoming, limit: usize) -> Result<Bytes, Error> {
+    let mut bytes = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Error::Unreachable(error.to_string()))?;
+        if let Ok(data) = frame.into_data() {
+            if bytes.len() + data.len() > limit {
+                return Err(Error::TooLarge(limit));
+            }
+            bytes.extend_from_slice(&data);
+        }
+    }
+    Ok(bytes.freeze())
+}

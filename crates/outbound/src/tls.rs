@@ -1,0 +1,109 @@
+//! TLS settings for outgoing connections: the trusted authorities, and the client certificate.
+
+use std::sync::Arc;
+
+use kontiki_base::tls::AcceptAnyCertificate;
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::{CryptoProvider, ring};
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ClientConfig, RootCertStore};
+
+use crate::Error;
+use crate::self_signed::SelfSignedVerifier;
+
+/// Where Debian keeps the machine's authorities.
+const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+
+/// The trusted authorities.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
+pub enum Trust {
+    /// The machine's certificate authorities.
+    #[default]
+    System,
+    /// The authorities in this PEM bundle.
+    Bundle(Arc<[u8]>),
+    /// Any certificate is accepted (`insecureSkipTLSVerify`).
+    Insecure,
+}
+
+/// A client certificate and its key.
+pub struct Identity {
+    chain: Vec<CertificateDer<'static>>,
+    key: PrivateKeyDer<'static>,
+}
+
+impl std::fmt::Debug for Identity {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Identity")
+    }
+}
+
+impl Identity {
+    pub fn from_pem(chain: &[u8], key: &[u8]) -> Result<Self, rustls::pki_types::pem::Error> {
+        let chain = CertificateDer::pem_slice_iter(chain).collect::<Result<_, _>>()?;
+        let key = PrivateKeyDer::from_pem_slice(key)?;
+        Ok(Self { chain, key })
+    }
+}
+
+impl Trust {
+    /// Checks that PEM text holds at least one usable certificate authority.
+    pub fn from_pem(pem: &str) -> Result<Self, Error> {
+        let provider = Arc::new(ring::default_provider());
+        verifier(pem.as_bytes(), &provider).map_err(Error::Unreachable)?;
+        Ok(Self::Bundle(pem.as_bytes().into()))
+    }
+
+    /// The configuration of a client that trusts these authorities.
+    pub fn client_config(&self, identity: Option<&Identity>) -> Result<ClientConfig, Error> {
+        let provider = Arc::new(ring::default_provider());
+        let failed = |error: String| Error::Unreachable(format!("tls: {error}"));
+        let verifier: Arc<dyn ServerCertVerifier> = match self {
+            Self::Insecure => Arc::new(AcceptAnyCertificate(Arc::clone(&provider))),
+            Self::Bundle(pem) => verifier(pem, &provider).map_err(failed)?,
+            Self::System => {
+                let pem = std::fs::read(SYSTEM_BUNDLE)
+                    .map_err(|error| failed(format!("{SYSTEM_BUNDLE}: {error}")))?;
+                verifier(&pem, &provider).map_err(failed)?
+            }
+        };
+        let builder = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(|error| failed(error.to_string()))?
+            .dangerous()
+            .with_custom_certificate_verifier(verifier);
+        match identity {
+            None => Ok(builder.with_no_client_auth()),
+            Some(identity) => builder
+                .with_client_auth_cert(identity.chain.clone(), identity.key.clone_key())
+                .map_err(|error| failed(error.to_string())),
+        }
+    }
+}
+
+fn verifier(
+    pem: &[u8],
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let (mut roots, mut certificates) = (RootCertStore::empty(), Vec::new());
+    for certificate in CertificateDer::pem_slice_iter(pem) {
+        let certificate =
+            certificate.map_err(|error| format!("unable to load root certificates: {error}"))?;
+        // Skip invalid certificates, and keep the others.
+        if roots.add(certificate.clone()).is_ok() {
+            certificates.push(certificate);
+        }
+    }
+    if roots.is_empty() {
+        return Err("unable to load root certificates: no valid certificate data seen".to_owned());
+    }
+    let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider))
+        .build()
+        .map_err(|error| error.to_string())?;
+    Ok(Arc::new(SelfSignedVerifier {
+        inner,
+        certificates,
+    }))
+}
