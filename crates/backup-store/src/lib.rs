@@ -60,7 +60,7 @@ impl Store {
     /// Validates a path or `s3://BUCKET/PREFIX`, and the files that `config` names. It does not contact the destination.
     pub fn open(location: &Path, config: &S3Config) -> Result<Self> {
         Ok(Self(match s3::url(location) {
-            Some(url) => Backend::S3(S3::new(url, config)?),
+            Some(url) => Backend::S3(S3::new(url, config, kontiki_outbound::env_var)?),
             None => Backend::Folder(Folder(location.to_owned())),
         }))
     }

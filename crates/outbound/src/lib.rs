@@ -1,8 +1,12 @@
 //! Outgoing HTTP: [`direct`] sends requests to URLs that the operator has configured, and [`Trust`] decides which servers a TLS
 //! client accepts. The API server's client for webhooks and aggregated APIs builds on the same TLS settings and errors.
 
+mod authorities;
 pub mod direct;
+mod proxy;
 mod self_signed;
+#[cfg(test)]
+mod tests;
 mod tls;
 
 use std::error::Error as _;
@@ -12,6 +16,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
+pub use self::proxy::Proxies;
 pub use self::tls::{Identity, Trust};
 
 /// Why a request failed.
@@ -49,6 +54,11 @@ impl fmt::Display for Error {
 }
 
 impl std::error::Error for Error {}
+
+/// The value of an environment variable, unless it is blank.
+pub fn env_var(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|it| !it.trim().is_empty())
+}
 
 /// Converts an error, and includes its source in the message.
 pub fn with_cause(message: &hyper::Error) -> Error {

@@ -1,5 +1,6 @@
 //! TLS settings for outgoing connections: the trusted authorities, and the client certificate.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use kontiki_base::tls::AcceptAnyCertificate;
@@ -10,11 +11,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
-use crate::Error;
 use crate::self_signed::SelfSignedVerifier;
-
-/// Where Debian keeps the machine's authorities.
-const SYSTEM_BUNDLE: &str = "/etc/ssl/certs/ca-certificates.crt";
+use crate::{Error, authorities, env_var};
 
 /// The trusted authorities.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, Default)]
@@ -52,7 +50,7 @@ impl Trust {
     /// Checks that PEM text holds at least one usable certificate authority.
     pub fn from_pem(pem: &str) -> Result<Self, Error> {
         let provider = Arc::new(ring::default_provider());
-        verifier(pem.as_bytes(), &provider).map_err(Error::Unreachable)?;
+        bundle_verifier(pem.as_bytes(), &provider).map_err(Error::Unreachable)?;
         Ok(Self::Bundle(pem.as_bytes().into()))
     }
 
@@ -62,12 +60,10 @@ impl Trust {
         let failed = |error: String| Error::Unreachable(format!("tls: {error}"));
         let verifier: Arc<dyn ServerCertVerifier> = match self {
             Self::Insecure => Arc::new(AcceptAnyCertificate(Arc::clone(&provider))),
-            Self::Bundle(pem) => verifier(pem, &provider).map_err(failed)?,
-            Self::System => {
-                let pem = std::fs::read(SYSTEM_BUNDLE)
-                    .map_err(|error| failed(format!("{SYSTEM_BUNDLE}: {error}")))?;
-                verifier(&pem, &provider).map_err(failed)?
-            }
+            Self::Bundle(pem) => bundle_verifier(pem, &provider).map_err(failed)?,
+            Self::System => authorities::load(Path::new("/"), env_var)
+                .and_then(|certificates| verifier(certificates, &provider))
+                .map_err(failed)?,
         };
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
@@ -83,19 +79,23 @@ impl Trust {
     }
 }
 
-fn verifier(
+fn bundle_verifier(
     pem: &[u8],
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ServerCertVerifier>, String> {
-    let (mut roots, mut certificates) = (RootCertStore::empty(), Vec::new());
-    for certificate in CertificateDer::pem_slice_iter(pem) {
-        let certificate =
-            certificate.map_err(|error| format!("unable to load root certificates: {error}"))?;
-        // Skip invalid certificates, and keep the others.
-        if roots.add(certificate.clone()).is_ok() {
-            certificates.push(certificate);
-        }
-    }
+    let certificates = CertificateDer::pem_slice_iter(pem)
+        .collect::<Result<_, _>>()
+        .map_err(|error| format!("unable to load root certificates: {error}"))?;
+    verifier(certificates, provider)
+}
+
+fn verifier(
+    mut certificates: Vec<CertificateDer<'static>>,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ServerCertVerifier>, String> {
+    let mut roots = RootCertStore::empty();
+    // Skip invalid certificates, and keep the others.
+    certificates.retain(|certificate| roots.add(certificate.clone()).is_ok());
     if roots.is_empty() {
         return Err("unable to load root certificates: no valid certificate data seen".to_owned());
     }

@@ -17,6 +17,11 @@ pub struct S3Config {
     /// Access key in the format of ~/.aws/credentials [default: $AWS_ACCESS_KEY_ID and $AWS_SECRET_ACCESS_KEY]
     #[arg(long = "s3-credentials-file", value_name = "FILE")]
     pub credentials_file: Option<PathBuf>,
+    /// Get the access key from the IAM role of this EC2 instance
+    #[arg(long = "s3-instance-role")]
+    // Older versions reject the key, even if it is false.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub instance_role: bool,
     /// Certificate authorities of the S3 server, in PEM [default: the system's]
     #[arg(long = "s3-ca-file", value_name = "FILE")]
     pub ca_file: Option<PathBuf>,

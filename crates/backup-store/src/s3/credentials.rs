@@ -1,17 +1,63 @@
-//! The access key for S3, from a file in the format of `~/.aws/credentials` or from the environment.
+//! The access key for S3: from a file in the format of `~/.aws/credentials`, the environment, or the machine's instance role.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use kontiki_base::clock::SystemClock;
 use kontiki_io::files;
 use rusty_s3::Credentials;
 
-pub(super) fn load(file: Option<&Path>) -> Result<Credentials> {
-    let Some(file) = file else {
-        return Credentials::from_env().context(
-            "no access key for S3: specify a credentials file, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+use super::S3Config;
+use super::instance_role::{ENDPOINT_VARIABLE, InstanceRole};
+
+pub(super) enum CredentialSource {
+    /// The file is read for every request, so that it can be replaced without a restart.
+    File(PathBuf),
+    Environment(Credentials),
+    Role(InstanceRole),
+}
+
+impl CredentialSource {
+    /// The configuration takes precedence over the environment, and an access key there over a metadata service.
+    pub(super) fn new(config: &S3Config, var: impl Fn(&str) -> Option<String>) -> Result<Self> {
+        if let Some(file) = &config.credentials_file {
+            ensure!(
+                !config.instance_role,
+                "specify either a credentials file or the instance role"
+            );
+            return read(file).map(|_| Self::File(file.clone()));
+        }
+        if !config.instance_role
+            && let Some(credentials) = from_variables(&var)
+        {
+            return Ok(Self::Environment(credentials));
+        }
+        ensure!(
+            config.instance_role || var(ENDPOINT_VARIABLE).is_some(),
+            "no access key for S3: specify a credentials file, or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; \
+             on EC2, you can set `instance-role = true` or pass --s3-instance-role"
         );
-    };
+        InstanceRole::new(var, SystemClock::shared()).map(Self::Role)
+    }
+
+    pub(super) async fn get(&self) -> Result<Credentials> {
+        match self {
+            Self::File(file) => read(file),
+            Self::Environment(credentials) => Ok(credentials.clone()),
+            Self::Role(role) => role.credentials().await,
+        }
+    }
+}
+
+fn from_variables(var: impl Fn(&str) -> Option<String>) -> Option<Credentials> {
+    let (key, secret) = (var("AWS_ACCESS_KEY_ID")?, var("AWS_SECRET_ACCESS_KEY")?);
+    Some(match var("AWS_SESSION_TOKEN") {
+        Some(token) => Credentials::new_with_token(key, secret, token),
+        None => Credentials::new(key, secret),
+    })
+}
+
+fn read(file: &Path) -> Result<Credentials> {
     parse(&files::read(file)?).with_context(|| {
         let file = file.display();
         format!(
@@ -30,18 +76,11 @@ fn parse(text: &str) -> Option<Credentials> {
             settings.push((name.trim(), value.trim().trim_matches(['"', '\''])));
         }
     }
-    let value = |key: &str| {
-        let found = settings
+    from_variables(|key| {
+        let (_, value) = settings
             .iter()
-            .rfind(|(name, _)| name.eq_ignore_ascii_case(key));
-        found
-            .map(|(_, value)| *value)
-            .filter(|value| !value.is_empty())
-    };
-    let (key, secret) = (value("aws_access_key_id")?, value("aws_secret_access_key")?);
-    Some(match value("aws_session_token") {
-        Some(token) => Credentials::new_with_token(key, secret, token),
-        None => Credentials::new(key, secret),
+            .rfind(|(name, _)| name.eq_ignore_ascii_case(key))?;
+        (!value.is_empty()).then(|| (*value).to_owned())
     })
 }
 

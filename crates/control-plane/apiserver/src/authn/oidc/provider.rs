@@ -10,7 +10,7 @@ use http::header::{ACCEPT, HeaderValue, LOCATION};
 use http::{HeaderMap, Method};
 use kontiki_base::metrics::METRICS;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_outbound::{self as outbound, Trust, direct};
+use kontiki_outbound::{self as outbound, Proxies, Trust, direct};
 use serde_json::Value;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -154,6 +154,7 @@ async fn fetch_keys(source: &Source) -> Result<Vec<Key>, FetchError> {
 }
 
 async fn get_json(url: &Url, trust: &Trust) -> Result<Value, FetchError> {
+    let proxies = Proxies::new(outbound::env_var);
     let mut url = url.clone();
     for _ in 0..=REDIRECTS {
         if url.scheme() != "https" {
@@ -162,7 +163,8 @@ async fn get_json(url: &Url, trust: &Trust) -> Result<Value, FetchError> {
         let failed = |error| FetchError::Request(url.clone(), error);
         let headers =
             HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static("application/json"))]);
-        let response = direct::send(Method::GET, &url, trust, headers, Bytes::new()).await;
+        let response =
+            direct::send(Method::GET, &url, trust, &proxies, headers, Bytes::new()).await;
         let response = response.map_err(failed)?;
         let status = response.status();
         let location = response.headers().get(LOCATION);

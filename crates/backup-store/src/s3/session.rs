@@ -1,0 +1,210 @@
+//! Signs requests to an S3 server, sends them, and repeats those that may succeed later.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use anyhow::{Context, Result};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, Method, Response, StatusCode};
+use hyper::body::Incoming;
+use kontiki_base::clock::SystemClock;
+use kontiki_outbound::{Proxies, Trust, direct, read_body};
+use md5::{Digest as _, Md5};
+use rusty_s3::{Bucket, Credentials, S3Action};
+use tokio::time::{sleep, timeout};
+use url::Url;
+
+use super::credentials::CredentialSource;
+use super::xml::ErrorDetails;
+
+/// Timeout for one request, and for each chunk of a download.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(300);
+const SIGNATURE_LIFETIME: Duration = Duration::from_secs(3600);
+/// Attempts per request. The delay between them starts at `INITIAL_BACKOFF` and doubles.
+const MAX_ATTEMPTS: u32 = 3;
+const INITIAL_BACKOFF: Duration = Duration::from_secs(1);
+/// Size limit of any response other than an object.
+const RESPONSE_BYTES: usize = 8 << 20;
+
+/// A request with its signature in the URL.
+pub(super) struct SignedRequest {
+    method: Method,
+    url: Url,
+    pub(super) headers: HeaderMap,
+    body: Bytes,
+}
+
+impl SignedRequest {
+    pub(super) fn new<'a, A: S3Action<'a>>(mut action: A, body: Bytes) -> Result<Self> {
+        let method: Method = A::METHOD.to_str().parse()?;
+        let mut headers = HeaderMap::new();
+        if method == Method::PUT || method == Method::POST {
+            headers.insert(CONTENT_LENGTH, body.len().into());
+        }
+        if method == Method::PUT {
+            // The server verifies the checksum. Buckets with Object Lock require it.
+            let checksum = STANDARD.encode(Md5::digest(&body));
+            headers.insert("content-md5", checksum.parse()?);
+            action.headers_mut().insert("content-md5", checksum);
+        }
+        Ok(Self {
+            method,
+            url: action.sign(SIGNATURE_LIFETIME),
+            headers,
+            body,
+        })
+    }
+
+    /// `rusty-s3`'s own action for this sends `uploads=1`, but the parameter has no value, and some servers insist on that.
+    pub(super) fn create_upload(
+        bucket: &Bucket,
+        credentials: &Credentials,
+        key: &str,
+    ) -> Result<Self> {
+        let now = UNIX_EPOCH + Duration::from_millis(SystemClock::shared().unix_ms());
+        let url = rusty_s3::signing::sign(
+            &now.try_into()?,
+            rusty_s3::Method::Post,
+            bucket.object_url(key),
+            credentials.key(),
+            credentials.secret(),
+            credentials.token(),
+            bucket.region(),
+            SIGNATURE_LIFETIME.as_secs(),
+            std::iter::once(("uploads", "")),
+            std::iter::empty(),
+        );
+        Ok(Self {
+            method: Method::POST,
+            url,
+            headers: HeaderMap::from_iter([(CONTENT_LENGTH, 0.into())]),
+            body: Bytes::new(),
+        })
+    }
+}
+
+/// The settings for the requests of one operation.
+pub(super) struct Session<'a> {
+    pub(super) credentials: &'a CredentialSource,
+    pub(super) proxies: &'a Proxies,
+    pub(super) trust: Trust,
+}
+
+impl Session<'_> {
+    /// Sends a request and reads its response.
+    pub(super) async fn call(
+        &self,
+        sign: impl Fn(&Credentials) -> Result<SignedRequest>,
+    ) -> Result<Response<Bytes>> {
+        self.call_with_limit(RESPONSE_BYTES, sign).await
+    }
+
+    /// Like [`call`](Self::call), for a response of at most `limit` bytes.
+    pub(super) async fn call_with_limit(
+        &self,
+        limit: usize,
+        sign: impl Fn(&Credentials) -> Result<SignedRequest>,
+    ) -> Result<Response<Bytes>> {
+        retry(|| async {
+            let (head, body) = self.send(&sign).await?.into_parts();
+            Ok(Response::from_parts(head, read_body(body, limit).await?))
+        })
+        .await
+    }
+
+    /// Sends a request and returns its response's body as a stream.
+    pub(super) async fn open(
+        &self,
+        sign: impl Fn(&Credentials) -> Result<SignedRequest>,
+    ) -> Result<Incoming> {
+        Ok(retry(|| self.send(&sign)).await?.into_body())
+    }
+
+    /// Signs each attempt anew, because temporary credentials can expire during a long upload.
+    async fn send(
+        &self,
+        sign: &impl Fn(&Credentials) -> Result<SignedRequest>,
+    ) -> Result<Response<Incoming>> {
+        let SignedRequest {
+            method,
+            url,
+            headers,
+            body,
+        } = sign(&self.credentials.get().await?)?;
+        let response = direct::send(method, &url, &self.trust, self.proxies, headers, body).await?;
+        if response.status().is_success() {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        Err(ResponseError::new(&head, &read_body(body, RESPONSE_BYTES).await?).into())
+    }
+}
+
+/// Repeats an attempt until it succeeds, is refused, or has failed too often.
+async fn retry<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
+    let mut n_attempts = 0;
+    loop {
+        let error = match with_timeout(attempt()).await {
+            Ok(value) => return Ok(value),
+            Err(error) => error,
+        };
+        n_attempts += 1;
+        if n_attempts == MAX_ATTEMPTS
+            || error
+                .downcast_ref()
+                .is_some_and(ResponseError::is_permanent)
+        {
+            return Err(error);
+        }
+        sleep(INITIAL_BACKOFF * (1 << (n_attempts - 1))).await;
+    }
+}
+
+pub(super) async fn with_timeout<T>(request: impl Future<Output = Result<T>>) -> Result<T> {
+    let finished = timeout(REQUEST_TIMEOUT, request).await;
+    finished.context("the S3 server does not respond")?
+}
+
+/// A response that reports a failure.
+#[derive(Debug, thiserror::Error)]
+#[error("the S3 server returned {status}{}{region_hint}", details.to_suffix())]
+pub(crate) struct ResponseError {
+    status: StatusCode,
+    details: ErrorDetails,
+    has_body: bool,
+    region_hint: String,
+}
+
+impl ResponseError {
+    fn new(head: &http::response::Parts, body: &[u8]) -> Self {
+        let region = head
+            .headers
+            .get("x-amz-bucket-region")
+            .filter(|_| head.status.is_redirection());
+        Self {
+            status: head.status,
+            details: ErrorDetails::parse(body),
+            has_body: !body.is_empty(),
+            region_hint: region
+                .map_or_else(String::new, |it| format!("; set the region to {it:?}")),
+        }
+    }
+
+    /// The error page of another web server at the endpoint does not count.
+    pub(crate) fn is_not_found(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND && !(self.has_body && self.details.code.is_empty())
+    }
+
+    fn is_permanent(&self) -> bool {
+        // Amazon sends `RequestTimeout` with the status 400.
+        let is_transient = self.status.is_server_error()
+            || matches!(
+                self.status,
+                StatusCode::TOO_MANY_REQUESTS | StatusCode::REQUEST_TIMEOUT
+            )
+            || self.details.code == "RequestTimeout";
+        !is_transient
+    }
+}
