@@ -53,6 +53,27 @@ spec:
   - name: main
     image: IMAGE
     command: [/bin/busybox, sh, -c, "echo first; /bin/busybox printf '%040000d\\n' 7"]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: nested, labels: {version: old}}
+spec:
+  terminationGracePeriodSeconds: 0
+  containers:
+  - name: main
+    image: IMAGE
+    command: [/bin/busybox, sleep, "9000"]
+    volumeMounts:
+    - {name: info, mountPath: /app}
+    - {name: cache, mountPath: /app/labels/cache}
+    - {name: info, mountPath: /app/file, subPath: labels/version}
+    - {name: info, mountPath: /part, subPath: labels}
+    - {name: cache, mountPath: /part/cache}
+    - {name: info, mountPath: /var/run/secrets}
+  volumes:
+  - {name: cache, emptyDir: {}}
+  - name: info
+    downwardAPI: {items: [{path: labels/version, fieldRef: {fieldPath: "metadata.labels['version']"}}]}
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,6 +92,7 @@ async fn docker_does_not_show_through() {
     check_normalized_settings(&kubectl).await;
     check_probe_leaves_no_process(&kubectl).await;
     check_long_line(&kubectl).await;
+    check_nested_mounts(&kubectl).await;
 }
 
 /// Waits until the container of a pod is ready, and returns its id.
@@ -99,6 +121,34 @@ async fn check_probe_leaves_no_process(kubectl: &Kubectl) {
         (!docker(&["top", &id]).contains("9001")).then_some(())
     })
     .await;
+}
+
+async fn check_nested_mounts(kubectl: &Kubectl) {
+    ready(kubectl, "nested").await;
+    let script = "echo -n cached >/app/labels/cache/entry";
+    run_in(kubectl, "nested", &["sh", "-c", script])
+        .await
+        .unwrap();
+    let label = ["label", "pod", "nested", "version=new", "--overwrite"];
+    kubectl.run(&label).await.unwrap();
+    eventually("the outer volume is updated", || async {
+        let version = run_in(kubectl, "nested", &["cat", "/app/labels/version"]).await?;
+        (version == "new").then_some(())
+    })
+    .await;
+    for (path, expected) in [
+        ("/app/labels/cache/entry", "cached"),
+        ("/part/cache/entry", "cached"),
+        ("/app/file", "old"),
+        ("/part/version", "old"),
+        (
+            "/var/run/secrets/kubernetes.io/serviceaccount/namespace",
+            "default",
+        ),
+    ] {
+        let content = run_in(kubectl, "nested", &["cat", path]).await;
+        assert_eq!(content.as_deref(), Some(expected), "{path}");
+    }
 }
 
 async fn check_long_line(kubectl: &Kubectl) {

@@ -8,6 +8,7 @@ pub(crate) mod env;
 mod error;
 pub(crate) mod etc_files;
 pub(crate) mod log_links;
+mod mount_points;
 pub(crate) mod mounts;
 pub(crate) mod recursive_read_only;
 pub(crate) mod security;

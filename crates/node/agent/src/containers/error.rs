@@ -26,6 +26,8 @@ pub enum Error {
     MissingSubPathVariables(String),
     #[error("volume {0:?} cannot be mounted at the container's root directory")]
     MountAtRoot(String),
+    #[error("cannot create the mount point {0:?} in its enclosing volume: {1}")]
+    MountPoint(PathBuf, #[source] io::Error),
     #[error("no volume {0:?} in the pod")]
     UnknownVolume(String),
     #[error("volume {0} has volumeMode Block, but is specified in volumeMounts")]

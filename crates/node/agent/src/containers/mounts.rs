@@ -17,22 +17,24 @@ use crate::files::with_path;
 use crate::node::NodeInfo;
 use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::dirs::SUB_PATHS;
-use crate::volumes::{VolumeManager, claims, image_volume, sub_path};
+use crate::volumes::{VolumeManager, atomic_writer, claims, image_volume, sub_path};
 
-/// Adds a container's `volumeMounts`. `lookup` resolves the environment variables in a `subPathExpr`.
+/// Adds a container's `volumeMounts`. `lookup` resolves the environment variables in a `subPathExpr`. Returns the
+/// host paths of the mounts whose files the agent writes.
 pub fn add_volumes(
     spec: &mut ContainerSpec,
     volumes: &VolumeManager,
     pod: &Pod,
     container: &Container,
     lookup: impl Fn(&str) -> Option<String> + Copy,
-) -> Result<(), Error> {
+) -> Result<BTreeSet<String>, Error> {
+    let mut written_sources = BTreeSet::new();
     for (idx, mount) in container.volume_mounts.iter().flatten().enumerate() {
         let volume = volume(pod, &mount.name)?;
         if claims::is_block(&volumes.cache, pod, volume) {
             return Err(Error::BlockVolumeMounted(mount.name.clone()));
         }
-        let sub_path = match &mount.sub_path_expr {
+        let mut sub_path = match &mount.sub_path_expr {
             Some(expression) => expand_sub_path(expression, lookup)?,
             None => mount.sub_path.clone().unwrap_or_default(),
         };
@@ -56,11 +58,19 @@ pub fn add_volumes(
         if security::is_labelled(spec) && may_relabel(&volumes.node, pod, volume, &source) {
             spec.relabel.insert(mount_path.clone());
         }
+        let is_written = is_written_by_agent(volume);
         if !sub_path.is_empty() {
+            if is_written {
+                sub_path = atomic_writer::pin_sub_path(&source, &sub_path, &container.name)
+                    .map_err(with_path(&source))?;
+            }
             let target = volumes.node.pod_dir(pod.uid()).join(SUB_PATHS);
             let target = target.join(&container.name).join(idx.to_string());
             sub_path::expose(&source, &sub_path, &target)?;
             source = target;
+        }
+        if is_written {
+            written_sources.insert(text(&source));
         }
         spec.mounts.push(Mount {
             source: text(&source),
@@ -74,7 +84,14 @@ pub fn add_volumes(
             },
         });
     }
-    Ok(())
+    Ok(written_sources)
+}
+
+fn is_written_by_agent(volume: &Volume) -> bool {
+    volume.config_map.is_some()
+        || volume.secret.is_some()
+        || volume.downward_api.is_some()
+        || volume.projected.is_some()
 }
 
 /// Expands a `subPathExpr`. A variable without a value is an error, because the path would name a directory that was not meant,

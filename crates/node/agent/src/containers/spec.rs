@@ -1,6 +1,6 @@
 //! Translates a container of a pod into the container that the runtime creates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
@@ -10,7 +10,8 @@ use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, label
 use super::downward_api::PodAddresses;
 use super::env::{build, expand};
 use super::{
-    Error, compose, container_resources, etc_files, mounts, recursive_read_only, security, sysctls,
+    Error, compose, container_resources, etc_files, mount_points, mounts, recursive_read_only,
+    security, sysctls,
 };
 use crate::devices;
 use crate::devices::plugins::ContainerDevices;
@@ -148,16 +149,18 @@ pub fn container(
     let options = compose::container_options(pod, container)?;
     let image = compose::with_user(image, &options);
     security::apply(&mut spec, &volumes.node, pod, container, &image)?;
+    let mut written_sources = BTreeSet::new();
     if volumes.node.writes_files {
         if !can_recurse {
             recursive_read_only::reject_unsupported(container)?;
         }
-        mounts::add_volumes(&mut spec, volumes, pod, container, lookup)?;
+        written_sources = mounts::add_volumes(&mut spec, volumes, pod, container, lookup)?;
         mounts::add_files(&mut spec, &volumes.node, pod, container, attempt)?;
         spec.devices = mounts::block_devices(volumes, pod, container)?;
     }
     compose::apply(&mut spec, pod, container, &image, options)?;
     plugin_devices.apply(&mut spec);
+    mount_points::create(&spec, &written_sources)?;
     Ok(spec)
 }
 

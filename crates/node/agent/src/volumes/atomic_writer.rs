@@ -2,16 +2,26 @@
 //! `pkg/volume/util/atomic_writer.go`).
 //!
 //! A reader sees all old files or all new ones.
+//!
+//! ```text
+//! ..set_7/      the files
+//! ..data        link to the current set
+//! ..pin_main    link to the set of which the container `main` has mounted a directory (`subPath`)
+//! app.conf      link to ..data/app.conf
+//! certs/        a mount point of another volume; these are the only visible entries that are not links
+//! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::{PermissionsExt as _, chown, symlink};
-use std::path::{Component, Path};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown, symlink};
+use std::path::{Component, Path, PathBuf};
 use std::{fs, io};
 
 use super::dirs::make_dir;
 
 /// The symbolic link to the current set of files.
 const CURRENT: &str = "..data";
+const SET_PREFIX: &str = "..set_";
+const PIN_PREFIX: &str = "..pin_";
 /// The mode of a file while it is being written.
 const PRIVATE_MODE: u32 = 0o600;
 
@@ -47,8 +57,8 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
     make_dir(root, 0o755)?;
     let old = fs::read_link(&current).ok();
     let last = old.as_ref().map(|old| old.to_string_lossy());
-    let last = last.and_then(|last| last.trim_start_matches("..set_").parse::<u64>().ok());
-    let name = format!("..set_{}", last.unwrap_or(0) + 1);
+    let last = last.and_then(|last| last.trim_start_matches(SET_PREFIX).parse::<u64>().ok());
+    let name = format!("{SET_PREFIX}{}", last.unwrap_or(0) + 1);
     let fresh = root.join(&name);
     let _ = fs::remove_dir_all(&fresh);
     make_dir(&fresh, 0o755)?;
@@ -60,15 +70,53 @@ pub fn write(root: &Path, files: &Files, group: Option<i64>) -> io::Result<()> {
         }
         write_file(&fresh.join(path), file, group)?;
     }
+    replace_link(root, CURRENT, Path::new(&name))?;
+    link_names(root)?;
+    remove_unused_sets(root)
+}
+
+/// Where a container's `subPath` is in the volume at `root`. Such a mount gets no updates, so if it is a directory, its set of
+/// files is kept until the container starts again.
+pub fn pin_sub_path(root: &Path, sub_path: &str, container: &str) -> io::Result<String> {
+    let mut parts = Path::new(sub_path)
+        .components()
+        .filter(|part| *part != Component::CurDir)
+        .peekable();
+    let is_below = parts.peek().is_some() && parts.all(|part| matches!(part, Component::Normal(_)));
+    let in_set = format!("{CURRENT}/{sub_path}");
+    if !is_below || !root.join(&in_set).exists() {
+        return Ok(sub_path.to_owned());
+    }
+    if root.join(&in_set).is_dir() {
+        let set = fs::read_link(root.join(CURRENT))?;
+        replace_link(root, &format!("{PIN_PREFIX}{container}"), &set)?;
+    }
+    Ok(in_set)
+}
+
+fn replace_link(root: &Path, name: &str, target: &Path) -> io::Result<()> {
     let temporary = root.join("..data_tmp");
     let _ = fs::remove_file(&temporary);
-    symlink(&name, &temporary)?;
-    fs::rename(&temporary, &current)?;
-    link_names(root, files)?;
-    if let Some(old) = old {
-        fs::remove_dir_all(root.join(old))?;
+    symlink(target, &temporary)?;
+    fs::rename(&temporary, root.join(name))
+}
+
+fn remove_unused_sets(root: &Path) -> io::Result<()> {
+    let (mut sets, mut used) = (Vec::new(), BTreeSet::new());
+    for entry in fs::read_dir(root)? {
+        let entry = entry?;
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with(SET_PREFIX) {
+            sets.push(PathBuf::from(name));
+        } else if (name == CURRENT || name.starts_with(PIN_PREFIX))
+            && entry.file_type()?.is_symlink()
+        {
+            used.insert(fs::read_link(entry.path())?);
+        }
     }
-    Ok(())
+    sets.iter()
+        .filter(|set| !used.contains(*set))
+        .try_for_each(|set| fs::remove_dir_all(root.join(set)))
 }
 
 fn write_file(path: &Path, file: &File, group: Option<i64>) -> io::Result<()> {
@@ -96,22 +144,51 @@ fn write_private(path: &Path, bytes: &[u8]) -> io::Result<()> {
     io::Write::write_all(&mut file, bytes)
 }
 
-/// The visible names are links into the current set.
-fn link_names(root: &Path, files: &Files) -> io::Result<()> {
-    let first = |path: &String| path.split('/').next().unwrap_or("").to_owned();
-    let names: BTreeSet<String> = files.keys().map(first).collect();
-    for name in &names {
-        let link = root.join(name);
-        if fs::symlink_metadata(&link).is_err() {
-            symlink(Path::new(CURRENT).join(name), &link)?;
+/// Makes the files of the current set visible, through links. Mount points stay, because removing one would unmount it in its
+/// container; a directory that leads to one gets links for its own entries.
+pub fn link_names(root: &Path) -> io::Result<()> {
+    let mut pending = vec![PathBuf::new()];
+    while let Some(dir) = pending.pop() {
+        let in_set = Path::new(CURRENT).join(&dir);
+        let mut unlinked: BTreeSet<_> = crate::files::list(&root.join(&in_set))
+            .filter_map(|path| Some(path.file_name()?.to_owned()))
+            .collect();
+        for entry in fs::read_dir(root.join(&dir))? {
+            let entry = entry?;
+            let (name, kind) = (entry.file_name(), entry.file_type()?);
+            let is_in_set = unlinked.remove(&name);
+            if dir.as_os_str().is_empty() && name.as_encoded_bytes().starts_with(b"..") {
+                continue;
+            }
+            if kind.is_dir() {
+                pending.push(dir.join(name));
+            } else if kind.is_file() {
+                copy_in_place(&root.join(&in_set).join(name), &entry.path())?;
+            } else if !is_in_set {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        let to_root: PathBuf = dir.iter().map(|_| Component::ParentDir).collect();
+        for name in unlinked {
+            symlink(
+                to_root.join(&in_set).join(&name),
+                root.join(&dir).join(&name),
+            )?;
         }
     }
-    for entry in fs::read_dir(root)? {
-        let entry = entry?;
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if !name.starts_with("..") && !names.contains(&name) {
-            fs::remove_file(entry.path())?;
-        }
+    Ok(())
+}
+
+/// Gives a file that is a mount point the content of the file that it hides, for the containers that mount nothing on it.
+fn copy_in_place(original: &Path, mount_point: &Path) -> io::Result<()> {
+    let Some(metadata) = fs::metadata(original).ok().filter(fs::Metadata::is_file) else {
+        return fs::write(mount_point, b"");
+    };
+    chown(mount_point, Some(metadata.uid()), Some(metadata.gid()))?;
+    fs::set_permissions(mount_point, metadata.permissions())?;
+    let bytes = fs::read(original)?;
+    if fs::read(mount_point)? != bytes {
+        fs::write(mount_point, bytes)?;
     }
     Ok(())
 }
@@ -153,5 +230,25 @@ mod tests {
         let mode = fs::metadata(root.join("token")).unwrap().permissions();
         assert_eq!(mode.mode() & 0o777, 0o600);
         assert!(!root.join("a").exists() && !root.join(first).exists());
+    }
+
+    #[test]
+    fn directory_of_a_sub_path_is_kept_until_its_container_restarts() {
+        let root = TempDir::new();
+        let update = |content: &str| {
+            let files = Files::from([("conf.d/a".into(), File::new(content, 0o644))]);
+            write(&root, &files, None).unwrap();
+        };
+        let pin = |sub_path| pin_sub_path(&root, sub_path, "main").unwrap();
+        update("one");
+        let mounted = root.join(pin("./conf.d")).canonicalize().unwrap();
+        update("two");
+        assert_eq!(fs::read(mounted.join("a")).unwrap(), b"one");
+        pin("conf.d");
+        update("three");
+        assert!(!mounted.exists());
+        for unchanged in [".", "missing", "../conf.d", "/conf.d"] {
+            assert_eq!(pin(unchanged), unchanged);
+        }
     }
 }
