@@ -12,9 +12,10 @@ use serde_json::json;
 use crate::busybox::{IMAGE, load_busybox};
 
 const USER: &str = "team";
-const PASSWORD: &str = "secret";
+/// In standard base64, this has a `+` and a `/` at any offset, and the engine rejects both.
+const PASSWORD: &str = "s~~~e???t>>>";
 /// The bcrypt hash of `PASSWORD`; the registry accepts no other kind.
-const HASH: &str = "$2b$05$xzh6RJBmXN1zOU3dFijTieV5y3ZpkxKFXDfi2/OvslF8/8CUM/rbe";
+const HASH: &str = "$2b$05$xzh6RJBmXN1zOU3dFijTieoxqYDNYNry0fGPP0Qr0RgWNmnUAfbee";
 
 fn docker(args: &[&str]) {
     run_checked(Command::new("docker").args(args));

@@ -14,6 +14,7 @@ mod logs;
 mod process_tree;
 mod processes;
 mod pull;
+mod registry_auth;
 mod system;
 mod ulimits;
 
@@ -22,7 +23,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bollard::API_DEFAULT_VERSION;
-use bollard::auth::DockerCredentials;
 use bollard::models::ContainerSummaryStateEnum;
 use bollard::query_parameters::{
     CreateContainerOptions, CreateImageOptions, EventsOptions, ImportImageOptions,
@@ -143,22 +143,12 @@ impl Docker {
             from_image: Some(with_tag(reference)),
             ..CreateImageOptions::default()
         };
-        let credentials = credentials.map(docker_credentials);
+        let credentials = credentials.map(registry_auth::docker_credentials);
+        let client = client.with_request_modifier(registry_auth::use_url_alphabet);
         let progress = client.create_image(Some(options), None, credentials);
         pull::follow(progress.err_into(), self.progress_timeout).await?;
         let pulled = self.image_inner(reference).await?;
         pulled.ok_or_else(|| Error::NotFound(format!("{reference} is absent after its pull")))
-    }
-}
-
-fn docker_credentials(credentials: &Credentials) -> DockerCredentials {
-    let given = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
-    DockerCredentials {
-        username: given(&credentials.username),
-        password: given(&credentials.password),
-        serveraddress: given(&credentials.registry),
-        identitytoken: given(&credentials.identity_token),
-        ..DockerCredentials::default()
     }
 }
 
