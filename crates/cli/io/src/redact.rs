@@ -74,7 +74,7 @@ static LINES: LazyLock<Rules> = LazyLock::new(|| {
     Rules::new(&[
         // The first column of a token file, also in a line that is commented out.
         (
-            r"(?m)^([ \t]*#*[ \t]*)[^\s,#{\[]+([ \t]*,[ \t]*\S)",
+            r#"(?m)^([ \t]*#*[ \t]*)(?:"(?:[^"\n]|"")*"|[^\s,#{\[]+)([ \t]*,[ \t]*\S)"#,
             "$1(removed)$2",
         ),
         // A key of the keyring for encryption at rest.
@@ -153,6 +153,7 @@ mod tests {
             r#"{"password": "a\"cafecafe"}"#,
             "DB_PASSWORD=cafecafe",
             "aws_secret_access_key = cafecafe",
+            "\"a, b cafecafe\",ann,1",
             "ExecStart=kontiki agent --token cafecafe",
             "sent eyJhbGciOiJFUzI1NiJ9.cafecafe.sig to",
             "\u{feff}cafecafe,anna,1,\"dev\"\r\n# cafecafe, ben, 2\r\n\"cafecafe\",cy,3",

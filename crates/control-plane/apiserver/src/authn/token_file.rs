@@ -1,7 +1,10 @@
 //! Static bearer tokens from a CSV file, in the format of upstream's `--token-auth-file`.
+//!
+//! Beyond upstream's format, a file may have comments, spaces around its columns, and groups in several unquoted columns.
 
 use std::collections::HashMap;
 
+use csv::{ReaderBuilder, StringRecord, Trim};
 use parking_lot::RwLock;
 use sha2::{Digest, Sha256};
 
@@ -21,16 +24,30 @@ pub struct TokensError {
 pub struct Tokens(RwLock<HashMap<[u8; 32], User>>);
 
 impl Tokens {
-    /// Replaces the list with the contents of a CSV file, one `token,user,uid,"group1,group2"` per line.
+    /// Replaces the list with the contents of a CSV file, one `token,user,uid,"group1,group2"` per record.
     pub fn load(&self, csv: &str) -> Result<(), TokensError> {
         let mut users = HashMap::new();
-        for (idx, line) in csv.lines().enumerate() {
-            let line = line.trim();
-            if line.is_empty() || line.starts_with('#') {
+        let mut lines = (1..).zip(csv.trim_start_matches('\u{feff}').lines());
+        while let Some((line, first)) = lines.next() {
+            let first = first.trim();
+            if first.is_empty() || first.starts_with('#') {
                 continue;
             }
-            let (token, user) = parse_line(line).ok_or(TokensError { line: idx + 1 })?;
-            users.insert(digest(token), user);
+            let malformed = || TokensError { line };
+            let record =
+                join_record(first, lines.by_ref().map(|(_, text)| text)).ok_or_else(malformed)?;
+            let columns = split_columns(&record).ok_or_else(malformed)?;
+            if columns[0].is_empty() {
+                tracing::warn!(line, "token list: ignoring a line without a token");
+                continue;
+            }
+            let user = parse_user(&columns, record.contains('"'), line).ok_or_else(malformed)?;
+            if users.insert(digest(&columns[0]), user).is_some() {
+                tracing::warn!(
+                    line,
+                    "token list: this line replaces an earlier one with the same token"
+                );
+            }
         }
         *self.0.write() = users;
         Ok(())
@@ -49,34 +66,73 @@ fn digest(token: &str) -> [u8; 32] {
     Sha256::digest(token.as_bytes()).into()
 }
 
-fn parse_line(line: &str) -> Option<(&str, User)> {
-    // An unclosed quote means that the line was truncated.
-    if line.matches('"').count() % 2 == 1 {
-        return None;
+/// Joins the lines of a record, and removes the spaces before its columns, after which `csv` would not recognize a quote.
+///
+/// Returns `None` if a quote stays open, which means that the file was truncated. `csv` would accept that.
+fn join_record<'a>(first: &'a str, mut rest: impl Iterator<Item = &'a str>) -> Option<String> {
+    let (mut record, mut line, mut is_quoted) = (String::new(), first, false);
+    loop {
+        for c in line.chars() {
+            is_quoted ^= c == '"';
+            if is_quoted || !c.is_whitespace() || !record.ends_with(',') {
+                record.push(c);
+            }
+        }
+        if !is_quoted {
+            return Some(record);
+        }
+        record.push('\n');
+        line = rest.next()?;
     }
-    // Spreadsheets may quote every column.
-    let mut columns = line
-        .splitn(4, ',')
-        .map(|column| column.trim().trim_matches('"'));
-    let (token, name, uid) = (columns.next()?, columns.next()?, columns.next()?);
-    if token.is_empty() || name.is_empty() {
-        return None;
+}
+
+/// The columns of a record, of which there are at least three.
+fn split_columns(record: &str) -> Option<StringRecord> {
+    let parse = |text: &str| {
+        let mut reader = ReaderBuilder::new()
+            .has_headers(false)
+            .trim(Trim::All)
+            .from_reader(text.as_bytes());
+        let mut records = reader.records();
+        records.next()?.ok().filter(|_| records.next().is_none())
+    };
+    let mut columns = parse(record)?;
+    // A spreadsheet that expects semicolons takes the line for one cell, and quotes it as a whole.
+    if columns.len() == 1 {
+        columns = parse(&columns[0])?;
     }
-    let groups = columns.next().unwrap_or_default();
-    let groups = groups
-        .split(',')
+    // A line break within these columns comes from a missing quote.
+    let has_line_break = columns.iter().take(4).any(|column| column.contains('\n'));
+    (columns.len() >= 3 && !has_line_break).then_some(columns)
+}
+
+/// Upstream ignores the columns after the fourth. In a record without quotes, such as `token,user,uid,dev,ops`, they are more
+/// groups, because existing files rely on that.
+fn parse_user(columns: &StringRecord, has_quotes: bool, line: usize) -> Option<User> {
+    let has_more_groups = !has_quotes
+        && columns.get(3).is_some_and(|groups| !groups.is_empty())
+        && columns.iter().skip(4).any(|column| !column.is_empty());
+    if has_more_groups {
+        tracing::warn!(
+            line,
+            "token list: taking all columns after the third as groups; put the groups in quotes to say which are meant"
+        );
+    }
+    let groups = columns
+        .iter()
+        .skip(3)
+        .take(if has_more_groups { usize::MAX } else { 1 })
+        .flat_map(|column| column.split(','))
         .map(str::trim)
-        .filter(|group| !group.is_empty());
-    let groups = groups.map(str::to_owned).collect();
-    Some((
-        token,
-        User {
-            name: name.to_owned(),
-            uid: uid.to_owned(),
-            groups,
-            ..User::default()
-        },
-    ))
+        .filter(|group| !group.is_empty())
+        .map(str::to_owned)
+        .collect();
+    (!columns[1].is_empty()).then(|| User {
+        name: columns[1].to_owned(),
+        uid: columns[2].to_owned(),
+        groups,
+        ..User::default()
+    })
 }
 
 #[cfg(test)]
@@ -103,5 +159,59 @@ mod tests {
         tokens.load("\"t3\",\"cy\",\"u3\"\r\n").unwrap();
         assert_eq!(tokens.find("t3").unwrap().name, "cy");
         assert!(tokens.find("t1").is_none());
+    }
+
+    /// The user of the token `t`, as `name|uid|group|group`.
+    fn user_in(csv: &str) -> String {
+        let tokens = Tokens::default();
+        tokens.load(csv).unwrap();
+        let user = tokens.find("t").unwrap();
+        [vec![user.name, user.uid], user.groups].concat().join("|")
+    }
+
+    #[test]
+    fn columns_are_read_as_csv() {
+        for (csv, expected) in [
+            (
+                r#"t,"Doe, Ann","CN=ann,O=acme","dev,ops""#,
+                "Doe, Ann|CN=ann,O=acme|dev|ops",
+            ),
+            (r#"t,"Ann ""Root"" Doe",1"#, r#"Ann "Root" Doe|1"#),
+            (r#"t,ann,1,"dev",system:masters"#, "ann|1|dev"),
+            ("t,ann,1,,a note", "ann|1"),
+            (
+                "u,bob,2,dev,\"a note\r\n# of\r\n\r\nlines\"\r\nt,ann,1,dev,,",
+                "ann|1|dev",
+            ),
+            ("\u{feff}\"t\",ann,1\r\n,,,\r\n", "ann|1"),
+            ("t,bob,2\nt,ann,1", "ann|1"),
+        ] {
+            assert_eq!(user_in(csv), expected, "{csv}");
+        }
+    }
+
+    #[test]
+    fn spellings_that_upstream_lacks_keep_working() {
+        for csv in [
+            "  # ann's \"token\n t , \"ann\" ,\t1, \"dev, ops\" ",
+            "t,ann,1,dev,ops",
+            r#""t,ann,1,""dev,ops""""#,
+        ] {
+            assert_eq!(user_in(csv), "ann|1|dev|ops", "{csv}");
+        }
+    }
+
+    #[test]
+    fn malformed_record_is_reported_by_its_first_line() {
+        for record in [
+            "t;ann;1",
+            "t,,1",
+            "t,\"ann,1\"",
+            "t,ann,1,\"dev\nu,bob,2,\"system:masters",
+            "t,ann,1,dev,5\" disk\nu,bob,2,dev,3\" disk",
+        ] {
+            let loaded = Tokens::default().load(&format!("v,cy,3,dev,\"two\nlines\"\n{record}\n"));
+            assert_eq!(loaded, Err(TokensError { line: 3 }), "{record}");
+        }
     }
 }
