@@ -52,7 +52,12 @@ async fn one_backup_is_taken_per_interval_across_leader_changes() {
         first.get_or_insert(backup["last"]["location"].clone());
     }
     assert_eq!(list().trim(), first.unwrap());
-    assert!(cluster.run_ok(&["status"]).contains("last backup "));
+    let summary = cluster.run_ok(&["status"]);
+    assert!(
+        summary.contains("last backup ") && summary.contains("is not encrypted"),
+        "{summary}"
+    );
+    assert!(log(&cluster).contains("backups are not encrypted"));
     assert!(metric(&cluster.client_for(1), "backup_last_success_seconds").await > 0);
 
     // The remaining replicas continue, and retention leaves another cluster's backups alone.

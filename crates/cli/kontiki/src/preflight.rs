@@ -86,6 +86,13 @@ pub fn server(config: &ServerConfig) -> Findings {
                 .to_owned(),
         );
     }
+    if let Some(backup) = config.backup.as_ref().filter(|it| it.recipients.is_empty()) {
+        findings.warnings.push(format!(
+            "backups are not encrypted, so whoever can read {} gets the cluster's private keys and all Secrets; \
+             set backup.recipients to a public key of age-keygen",
+            backup.to
+        ));
+    }
     if config.node_port_first == 0 {
         findings.add("node-port-first", "0", "must be at least 1");
     }

@@ -133,6 +133,10 @@ pub(super) async fn save(
     };
     let size = output::size(size_bytes as u64);
     progress.end(&format!("{size} in {}", file.display()));
+    output::warn(
+        "the snapshot is not encrypted, and contains the cluster's private keys and all Secrets; \
+         encrypt it, for example with `age -r KEY`, before it leaves this machine",
+    );
     keep.map_or(Ok(()), |n_kept| {
         retention::keep(target, &file, n_kept.into())
     })

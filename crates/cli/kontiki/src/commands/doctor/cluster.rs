@@ -15,7 +15,9 @@ use kontiki_proto::cluster::{
 use super::report::{Report, in_time};
 use super::{machine, workloads};
 use crate::commands::member;
-use crate::commands::status::backup::BackupStatus;
+use crate::commands::status::backup::{
+    BackupStatus, UNENCRYPTED, UNENCRYPTED_REMEDY, is_encrypted,
+};
 
 /// Renewal begins 30 days before the expiry, so a certificate with less than this has missed it.
 pub const RENEWAL_DUE_S: i64 = 21 * 24 * 60 * 60;
@@ -154,6 +156,9 @@ fn check_backups(report: &mut Report, status: &GetBackupStatusResponse) {
         }
         (None, None) => report.warn(CHECK, "none has been completed yet", remedy),
     }
+    if status.last.as_ref().is_some_and(|last| !is_encrypted(last)) {
+        report.warn(CHECK, UNENCRYPTED, UNENCRYPTED_REMEDY);
+    }
 }
 
 #[cfg(test)]
@@ -217,11 +222,18 @@ mod tests {
     }
 
     #[test]
-    fn backup_is_overdue_after_two_intervals() {
-        for (now_unix_ms, n_problems) in [(120_000, 0), (120_001, 1)] {
+    fn overdue_and_unencrypted_backups_are_problems() {
+        for (now_unix_ms, location, n_problems) in [
+            (120_000, "a.snapshot.age", 0),
+            (120_001, "a.snapshot.age", 1),
+            (120_000, "a.snapshot", 1),
+        ] {
             let status = GetBackupStatusResponse {
                 interval_s: 60,
-                last: Some(CompletedBackup::default()),
+                last: Some(CompletedBackup {
+                    location: location.to_owned(),
+                    ..CompletedBackup::default()
+                }),
                 failure: None,
                 now_unix_ms,
             };

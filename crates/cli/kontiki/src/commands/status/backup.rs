@@ -6,8 +6,17 @@ use kontiki_apimachinery::time::human_since;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_io::style::Style;
-use kontiki_proto::cluster::{GetBackupStatusRequest, GetBackupStatusResponse};
+use kontiki_proto::cluster::{CompletedBackup, GetBackupStatusRequest, GetBackupStatusResponse};
 use serde_json::Value;
+
+pub const UNENCRYPTED: &str =
+    "the last backup is not encrypted, and contains the cluster's private keys and all Secrets";
+pub const UNENCRYPTED_REMEDY: &str = "set `recipients` in the [backup] table of every replica";
+
+/// Replicas give the suffix `.age` to exactly those backups that they encrypt.
+pub fn is_encrypted(backup: &CompletedBackup) -> bool {
+    backup.location.ends_with(".age")
+}
 
 /// The state of a cluster's scheduled backups; `None` if it has never attempted one.
 pub struct BackupStatus(pub Option<GetBackupStatusResponse>);
@@ -36,6 +45,11 @@ impl BackupStatus {
                 let (age, replica) = (age(last.unix_ms), &last.replica);
                 let location = &last.location;
                 println_styled!(format!("last backup {age} ago, by {replica}: {location}"));
+                if !is_encrypted(last) {
+                    println_styled!(
+                        Style::Warning.of(format!("{UNENCRYPTED}; {UNENCRYPTED_REMEDY}"))
+                    );
+                }
             }
             None => println!("no backup has been completed yet"),
         }
