@@ -1,6 +1,7 @@
 //! `kontiki install` and `kontiki uninstall` of replicas and gateways, on directories that stand in for machines.
 
 use std::fs;
+use std::io::BufRead as _;
 
 use kontiki_tests::{FakeHost, eventually, free_address, repo_root};
 use serde_json::Value;
@@ -72,6 +73,63 @@ async fn uninstall_never_costs_the_quorum_and_leaves_no_file() {
         assert_eq!(host.files(), untouched);
         assert_contains(&host.systemctl(&["show", SERVER]), "inactive");
     }
+}
+
+#[tokio::test]
+async fn restore_brings_the_settings_and_keeps_the_old_replicas_out() {
+    const DATA: &str = "$ROOT/var/lib/kontiki/server";
+    let first = FakeHost::default();
+    let (api, peer) = (free_address(), free_address());
+    let flags = format!("--no-node --name first --listen {api} --peer-listen {peer}");
+    let backups = first.path("backups");
+    let config = format!(
+        "cluster-cidr = '10.50.0.0/16'\nservice-cidr = '10.60.0.0/16'\nnode-port-last = 30100\n[backup]\nto = {backups:?}\n"
+    );
+    fs::write(first.path("first.toml"), config).unwrap();
+    first.run(&format!(
+        "sudo kontiki install server {flags} --config $ROOT/first.toml"
+    ));
+    let (second, third) = (join(&first, "second"), join(&first, "third"));
+    let wait_for_backups = async |n_expected: usize| {
+        let n_listed = || {
+            first
+                .shell("kontiki snapshot list $ROOT/backups")
+                .stdout
+                .lines()
+                .count()
+        };
+        eventually("a backup is taken", || async {
+            (n_listed() == n_expected).then_some(())
+        })
+        .await;
+    };
+    wait_for_backups(1).await;
+    for host in [&first, &second, &third] {
+        host.systemctl(&["stop", SERVER]);
+    }
+
+    first.run(&format!("rm -r {DATA} $ROOT/etc/kontiki"));
+    let restored = first.run(&format!(
+        "kontiki snapshot restore $ROOT/backups --to {DATA} --advertise {api} --advertise-peer {peer}"
+    ));
+    assert_contains(&restored, "cluster-cidr    10.50.0.0/16\n");
+    let install = format!("sudo kontiki install server {flags}");
+    let refusal = first.fail(&format!("{install} --cluster-cidr 10.244.0.0/16"));
+    assert_contains(&refusal, "this cluster has 10.50.0.0/16");
+    first.run(&install);
+    wait_for_backups(2).await;
+
+    let join_command = format!("{} --no-node", first.join_command("server"));
+    assert_contains(&second.fail(&join_command), "restore or recovery");
+    let start = "kontiki server --config $ROOT/etc/kontiki/server.toml";
+    assert_contains(&third.fail(start), "from before a restore");
+    second.run(&format!("mv {DATA} {DATA}.old; {join_command}"));
+    let inherited = second.run(&format!("cat {DATA}/inherited.toml"));
+    for value in ["10.50.0.0/16", "10.60.0.0/16", "30100"] {
+        assert_contains(&inherited, value);
+    }
+    assert_contains(&third.run(UNINSTALL), "restore or recovery has replaced");
+    assert_eq!(members(&first, 2).await.len(), 2);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! Writes a config with only the keys that differ from the defaults.
 
+use std::collections::BTreeSet;
+
 use anyhow::Result;
 use serde::Serialize;
 use toml::Table;
@@ -7,9 +9,17 @@ use toml::Table;
 /// The TOML text of a config, without the keys that have their default values. Such a file follows the defaults of later
 /// versions, and an earlier version does not refuse it for keys that nobody has set.
 pub fn without_defaults<T: Serialize + Default>(config: &T) -> Result<String> {
+    without_defaults_except(config, &BTreeSet::new())
+}
+
+/// Like [`without_defaults`], but writes the `kept` keys whatever their values are.
+pub fn without_defaults_except<T: Serialize + Default>(
+    config: &T,
+    kept: &BTreeSet<String>,
+) -> Result<String> {
     let defaults = Table::try_from(T::default())?;
     let mut table = Table::try_from(config)?;
-    table.retain(|key, value| defaults.get(key) != Some(value));
+    table.retain(|key, value| kept.contains(key) || defaults.get(key) != Some(value));
     Ok(toml::to_string(&table)?)
 }
 

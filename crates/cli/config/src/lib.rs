@@ -5,11 +5,12 @@ mod backup;
 mod brief;
 mod duration;
 mod gateway;
+mod inherited;
 mod scheduling;
 mod shared_address;
 mod watch_history;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,8 +26,9 @@ pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
 pub use self::backup::{BackupConfig, S3Config};
-pub use self::brief::without_defaults;
+pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
+pub use self::inherited::{INHERITED, InheritedSettings};
 
 /// The directory of a replica's Raft log and state, below its data directory.
 pub const STORE: &str = "store";
@@ -80,6 +82,9 @@ pub struct ServerConfig {
     pub node_port_first: u16,
     /// Last port of NodePort services.
     pub node_port_last: u16,
+    /// The keys of [`Self::shared`] that the config file or a flag has set.
+    #[serde(skip)]
+    pub stated: BTreeSet<String>,
     /// How long Events are kept after they last occurred, such as `30m`; defaults to an hour.
     pub event_ttl: Option<String>,
     /// Whether webhooks and aggregated API servers may have loopback addresses of this machine. If so, anyone who can configure
@@ -248,6 +253,7 @@ impl Default for ServerConfig {
             service_cidr: "10.96.0.0/16".into(),
             node_port_first: 30000,
             node_port_last: 32767,
+            stated: BTreeSet::new(),
             event_ttl: None,
             allow_loopback_extensions: false,
             token_auth_file: None,
@@ -404,19 +410,6 @@ impl ServerConfig {
         }
         ResourceSet::parse(&self.encryption_resources)
             .map_err(|reason| anyhow::anyhow!("encryption-resources: {reason}"))
-    }
-
-    /// The settings that must be equal on all replicas, by their config keys.
-    pub fn shared(&self) -> BTreeMap<String, String> {
-        let settings = [
-            ("cluster-cidr", self.cluster_cidr.clone()),
-            ("service-cidr", self.service_cidr.clone()),
-            ("node-port-first", self.node_port_first.to_string()),
-            ("node-port-last", self.node_port_last.to_string()),
-        ];
-        settings
-            .map(|(name, value)| (name.to_owned(), value))
-            .into()
     }
 
     /// The parsed `event-ttl`, if it is set.

@@ -12,7 +12,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 use kontiki_client::grpc;
-use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, ServerConfig};
+use kontiki_config::{AgentConfig, GatewayConfig, InheritedSettings, JoinConfig, ServerConfig};
 use kontiki_io::files;
 use kontiki_pki::{CertKeyPair, SERVER_FILES, Subject, Token};
 use kontiki_proto::cluster::join_service_client::JoinServiceClient;
@@ -166,7 +166,7 @@ fn check_authority(ca_pem: &str, token: &Token, endpoint: &str) -> Result<()> {
     Ok(())
 }
 
-/// Joins as a replica. Writes the cluster's keys; the caller stores the id and the members from the response.
+/// Joins as a replica. Writes the cluster's keys and settings; the caller stores the id and the members from the response.
 pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServerResponse> {
     let text = join.token()?;
     let token = Token::parse(&text)?;
@@ -179,23 +179,36 @@ pub async fn server(config: &ServerConfig, join: &JoinConfig) -> Result<JoinServ
     };
     let response = grpc::call(client.join_server(request)).await;
     let response = response.with_context(|| format!("{} rejected this replica", join.endpoint))?;
-    check_settings(&response.settings, config)?;
+    let inherited = inherit_settings(&response.settings, config)?;
     save_keys(&config.data_dir.join("pki"), &response)?;
+    if !inherited.shared.is_empty() {
+        inherited.save(&config.data_dir)?;
+    }
     Ok(response)
 }
 
-/// A replica with different networks would allocate addresses that the rest of the cluster does not route.
-fn check_settings(cluster: &HashMap<String, String>, config: &ServerConfig) -> Result<()> {
-    let difference = |(name, own): (String, String)| {
-        let required = cluster.get(&name).filter(|value| **value != own)?;
-        Some(format!("{name} {required} instead of {own}"))
-    };
-    let differences: Vec<String> = config.shared().into_iter().filter_map(difference).collect();
+/// The cluster's values for the keys that the config leaves at other defaults. Fails if it states
+/// other values, because the replica would allocate addresses that the cluster does not route.
+fn inherit_settings(
+    cluster: &HashMap<String, String>,
+    config: &ServerConfig,
+) -> Result<InheritedSettings> {
+    let (mut inherited, mut differences) = (InheritedSettings::default(), Vec::new());
+    for (key, own) in config.shared() {
+        let Some(required) = cluster.get(&key).filter(|value| **value != own) else {
+            continue;
+        };
+        if config.states(&key) {
+            differences.push(format!("{key} {required} instead of {own}"));
+        } else {
+            inherited.shared.insert(key, required.clone());
+        }
+    }
     if !differences.is_empty() {
         let differences = differences.join(", ");
         bail!("this replica's settings must match the cluster's: {differences}");
     }
-    Ok(())
+    Ok(inherited)
 }
 
 fn save_keys(dir: &Path, response: &JoinServerResponse) -> Result<()> {
@@ -214,13 +227,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mismatched_settings_error_names_the_clusters_values() {
-        let config = ServerConfig::default();
+    fn clusters_settings_are_inherited_unless_the_config_states_others() {
+        let mut config = ServerConfig::default();
         let mut cluster: HashMap<_, _> = config.shared().into_iter().collect();
-        check_settings(&cluster, &config).unwrap();
-        check_settings(&HashMap::new(), &config).unwrap();
+        for same in [&cluster, &HashMap::new()] {
+            assert!(inherit_settings(same, &config).unwrap().shared.is_empty());
+        }
         cluster.insert("cluster-cidr".into(), "10.10.0.0/16".into());
-        let error = check_settings(&cluster, &config).unwrap_err().to_string();
+        let inherited = inherit_settings(&cluster, &config).unwrap();
+        assert_eq!(inherited.shared["cluster-cidr"], "10.10.0.0/16");
+        config.stated.insert("cluster-cidr".into());
+        let error = inherit_settings(&cluster, &config).unwrap_err().to_string();
         assert!(error.contains("cluster-cidr 10.10.0.0/16"), "{error}");
     }
 }

@@ -58,18 +58,7 @@ pub fn server(config: &ServerConfig) -> Findings {
         // A joining replica must use the cluster's networks, even if those would not pass the checks.
         findings.tolerated = findings.problems.split_off(n_before);
     }
-    for (key, endpoint) in [
-        ("advertise", &config.advertise),
-        ("advertise-peer", &config.advertise_peer),
-    ] {
-        if !endpoint.is_empty() {
-            findings.check(key, endpoint, check_endpoint(endpoint));
-        }
-    }
-    if !config.advertise.is_empty() && config.advertise == config.advertise_peer {
-        let reason = "must differ from advertise";
-        findings.add("advertise-peer", &config.advertise_peer, reason);
-    }
+    findings.advertised(config);
     findings.listen("listen", config.listen);
     findings.listen("peer-listen", config.peer_listen);
     if share_a_port(config.listen, config.peer_listen) {
@@ -93,6 +82,13 @@ pub fn server(config: &ServerConfig) -> Findings {
     findings.replicas(&[], config.join.as_ref());
     findings.initial_members(config);
     findings
+}
+
+/// Checks only the advertised addresses of a replica, whose networks are not known yet.
+pub fn advertised(config: &ServerConfig) -> Result<()> {
+    let mut findings = Findings::default();
+    findings.advertised(config);
+    findings.ensure_valid()
 }
 
 /// Checks the networks of a new local cluster, so that a mistake is found before the cluster's files exist.
@@ -235,6 +231,21 @@ impl Findings {
     fn check(&mut self, key: &str, value: &str, result: Result<(), &str>) {
         if let Err(reason) = result {
             self.add(key, value, reason);
+        }
+    }
+
+    fn advertised(&mut self, config: &ServerConfig) {
+        for (key, endpoint) in [
+            ("advertise", &config.advertise),
+            ("advertise-peer", &config.advertise_peer),
+        ] {
+            if !endpoint.is_empty() {
+                self.check(key, endpoint, check_endpoint(endpoint));
+            }
+        }
+        if !config.advertise.is_empty() && config.advertise == config.advertise_peer {
+            let reason = "must differ from advertise";
+            self.add("advertise-peer", &config.advertise_peer, reason);
         }
     }
 

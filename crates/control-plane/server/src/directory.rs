@@ -112,6 +112,20 @@ impl Directory {
     }
 }
 
+/// The flags of `kontiki server` for the shared address of the cluster whose state this is.
+pub fn shared_address_flags(snapshot: &kontiki_state::Snapshot) -> Vec<String> {
+    let stored = snapshot.find(CONFIGURATION, "", NAME);
+    let decoded = stored.and_then(|it| serde_json::from_slice::<Directory>(&it.bytes()).ok());
+    // Version 0.1.0 had neither a directory nor a shared address.
+    let SharedAddress {
+        virtual_ip,
+        endpoint,
+    } = decoded.unwrap_or_default().shared;
+    let virtual_ip = virtual_ip.map(|it| format!("--virtual-ip {}", it.ip()));
+    let endpoint = endpoint.map(|it| format!("--control-plane-endpoint {it}"));
+    virtual_ip.into_iter().chain(endpoint).collect()
+}
+
 /// The endpoints of the Service `default/kubernetes`.
 pub fn api_endpoints(consensus: &Consensus, pod_listen: Option<SocketAddr>) -> Vec<(String, u16)> {
     let directory = Directory::read(consensus);

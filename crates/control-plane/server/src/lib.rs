@@ -6,6 +6,7 @@ mod audit;
 mod authentication;
 pub mod authority;
 pub mod backup;
+pub mod cluster_settings;
 mod components;
 mod directory;
 mod format;
@@ -21,6 +22,7 @@ mod readiness;
 mod renew;
 mod runtime;
 mod setting;
+pub mod successor;
 mod upgrades;
 mod watch_history;
 
@@ -38,7 +40,7 @@ use kontiki_apiserver::{ApiServer, NodeLiveness as _, TokenIssuer};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
-use kontiki_config::{PKI, STORE, ServerConfig};
+use kontiki_config::{InheritedSettings, PKI, STORE, ServerConfig};
 pub use kontiki_consensus::KEYRING_FILE;
 use kontiki_consensus::{Config, Consensus, Contact, EncryptionConfig};
 use kontiki_dispatcher::Dispatcher;
@@ -52,7 +54,7 @@ use tokio::task::JoinHandle;
 use crate::process::{connection_limits, shutdown_signal};
 
 /// Runs a replica until SIGTERM or SIGINT. `build` is what it reports at `/version`.
-pub async fn run(config: ServerConfig, build: BuildInfo) -> Result<()> {
+pub async fn run(mut config: ServerConfig, build: BuildInfo) -> Result<()> {
     // Bind first, so that a port conflict fails before anything is changed.
     let ports = listen::bind(&config)?;
     let authentication = Authentication::load(&config)?;
@@ -60,6 +62,10 @@ pub async fn run(config: ServerConfig, build: BuildInfo) -> Result<()> {
     let backups = config.backup.as_ref().map(schedule).transpose()?;
     files::create_private_dir(&config.data_dir)?;
     let identity = Identity::find(&config).await?;
+    if identity.joined {
+        // A join that has just happened may have brought the cluster's settings.
+        InheritedSettings::load(&config.data_dir)?.apply(&mut config)?;
+    }
     let authorities = Arc::new(Authorities::load(&config)?);
     let raft = DedicatedRuntime::raft()?;
     let starting = Consensus::start(consensus_config(&config, &identity, &authorities)?);
@@ -68,6 +74,10 @@ pub async fn run(config: ServerConfig, build: BuildInfo) -> Result<()> {
         .await?
         .with_context(|| format!("failed to start replica {}", identity.replica_id))?;
     Identity::mark_store_created(&config.data_dir)?;
+    if let Err(error) = successor::check(&config, &consensus).await {
+        consensus.shutdown().await;
+        return Err(error);
+    }
     identity.bootstrap(&config, &consensus).await?;
     // On Raft's threads, so that busy request handlers do not look like a lost leader.
     let contact = raft.run(|| consensus.monitor_contact());
@@ -176,15 +186,18 @@ impl Replica {
         let promoting = promotion::run(config.clone(), identity, consensus.clone());
         let tracking = address::run(config.clone(), consensus.clone());
         let applying = manifests::run(config.data_dir.clone(), consensus.leadership());
+        let settings = cluster_settings::Recorder::new(&config, &consensus)?;
         let backups = backups.map(|schedule| {
             let authorities = authorities.clone();
-            schedule.run(consensus.clone(), move || authorities.files())
+            let running = schedule.run(consensus.clone(), move || authorities.files());
+            settings.clone().before(consensus.clone(), running)
         });
         let trimming = watch_history::trim(api.clone());
         let renewal = renew::run(config, authorities, cert, consensus.clone(), api);
         let mut housekeeping = vec![
             spawn(TaskKind::Housekeeping, format::run(consensus.clone())),
             spawn(TaskKind::Housekeeping, history::expire(consensus.clone())),
+            spawn(TaskKind::Housekeeping, settings.run(consensus.clone())),
             spawn(TaskKind::Housekeeping, trimming),
             spawn(TaskKind::Housekeeping, extensions),
             spawn(TaskKind::Housekeeping, promoting),

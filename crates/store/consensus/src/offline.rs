@@ -6,7 +6,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use kontiki_replication::{Member, ReplicaId};
-use kontiki_state::{Command, Revision, State, StatePosition};
+use kontiki_state::resource_set::ResourceSet;
+use kontiki_state::{Command, Revision, Snapshot, State, StatePosition};
 use kontiki_storage::archive::{self, RestoreOptions};
 pub use kontiki_storage::archive::{Keys, Summary, header, status};
 use kontiki_storage::{DataDir, EncryptionConfig, Encryptor, Identity, LogStore, Meta, StateStore};
@@ -85,6 +86,16 @@ struct Replayed {
 /// Summarizes the data directory of a stopped replica, without changing it.
 pub fn inspect(data_dir: &Path, encryption: &EncryptionConfig) -> Result<DiskSummary, Error> {
     inspect_with(data_dir, encryption, OnDamage::Fail)
+}
+
+/// The state of a stopped replica after applying its whole log.
+pub fn read_state(data_dir: &Path, keyring: &Path) -> Result<Snapshot, Error> {
+    let encryption = EncryptionConfig {
+        keyring: keyring.to_owned(),
+        resources: ResourceSet::NONE,
+    };
+    let replayed = replay(data_dir, &encryption, OnDamage::Fail)?;
+    Ok(replayed.state.snapshot())
 }
 
 /// Like `inspect`, for a replica whose log may be damaged.

@@ -115,7 +115,13 @@ pub async fn run(args: Args) -> Result<()> {
         }
         Action::Remove { id } => {
             let status = grpc::call(cluster.get_status(GetStatusRequest {})).await;
-            let cluster_id = status.map(|it| it.cluster_id).unwrap_or_default();
+            // The removal has the better message if the cluster does not answer.
+            let status = status.unwrap_or_default();
+            let cluster_id = status.cluster_id;
+            if let Some(member) = status.members.iter().find(|it| it.id == id) {
+                let (name, context) = (&member.name, args.kubeconfig.context_name()?);
+                println!("removing {name} from cluster {cluster_id} (context {context}) ...");
+            }
             grpc::call(cluster.remove_member(RemoveMemberRequest { id })).await?;
             match super::local::find_replica(&args.kubeconfig, &cluster_id, id) {
                 // It would go on taking connections to the port that it shares with the others.

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Result, anyhow};
 use kontiki_config::ServerConfig;
 use kontiki_consensus::StartError;
+use kontiki_server::cluster_settings;
 
 use super::upgrade::process as upgrade;
 use crate::daemon::{self, JoinArgs};
@@ -40,10 +41,10 @@ pub struct Args {
     /// A DNS name or load balancer in front of all replicas, for kubeconfigs and certificates
     #[arg(long, value_name = "HOST[:PORT]")]
     control_plane_endpoint: Option<String>,
-    /// Pod network; must be the same on all replicas
+    /// Pod network; a replica that joins or is restored inherits it
     #[arg(long)]
     cluster_cidr: Option<String>,
-    /// Service network; must be the same on all replicas
+    /// Service network; a replica that joins or is restored inherits it
     #[arg(long)]
     service_cidr: Option<String>,
     #[command(flatten)]
@@ -69,8 +70,12 @@ pub async fn run(args: Args) -> Result<()> {
     )
     .await?;
     let config_file = args.config.clone();
-    let config = merge(args, daemon::load_config(config_file.as_deref())?);
+    let mut config = merge(args, daemon::load_config(config_file.as_deref())?)?;
+    let warnings = cluster_settings::inherit(&mut config)?;
     preflight::server(&config).start("kontiki-server")?;
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
     let config = config.complete()?;
     let data_dir = config.data_dir.clone();
     let is_enabled = config.remote_upgrade;
@@ -114,7 +119,16 @@ fn with_salvage_advice(
 }
 
 /// Overrides a config with the flags.
-pub(super) fn merge(args: Args, mut config: ServerConfig) -> ServerConfig {
+pub(super) fn merge(args: Args, mut config: ServerConfig) -> Result<ServerConfig> {
+    if let Some(file) = &args.config {
+        config.stated = ServerConfig::shared_keys_in(file)?;
+    }
+    for (key, flag) in [
+        ("cluster-cidr", &args.cluster_cidr),
+        ("service-cidr", &args.service_cidr),
+    ] {
+        config.stated.extend(flag.as_ref().map(|_| key.to_owned()));
+    }
     macro_rules! set {
         ($($field:ident),*) => { $(if let Some(value) = args.$field { config.$field = value; })* };
     }
@@ -127,5 +141,5 @@ pub(super) fn merge(args: Args, mut config: ServerConfig) -> ServerConfig {
     config.audit_policy_file = args.audit_policy_file.or(config.audit_policy_file);
     config.audit_log_file = args.audit_log_file.or(config.audit_log_file);
     config.join = args.join.config().or(config.join);
-    config
+    Ok(config)
 }

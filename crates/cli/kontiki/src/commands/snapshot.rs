@@ -1,6 +1,7 @@
 //! `kontiki snapshot`: saves the state of a running cluster together with the keys of its authorities, shows what a snapshot
 //! contains, and creates a new cluster from one.
 
+mod restore;
 mod retention;
 
 use std::io::Write as _;
@@ -11,15 +12,11 @@ use clap::Subcommand;
 use kontiki_base::clock::SystemClock;
 use kontiki_client::grpc;
 use kontiki_client::kubeconfig::KubeconfigArgs;
-use kontiki_config::{PKI, S3Config, STORE, ServerConfig};
-use kontiki_consensus::KEYRING_FILE;
-use kontiki_consensus::offline::{self, Keys};
-use kontiki_io::output::Progress;
-use kontiki_io::{files, output};
+use kontiki_config::S3Config;
+use kontiki_consensus::offline;
+use kontiki_io::output::{self, Progress};
 use kontiki_proto::cluster::SaveSnapshotRequest;
-use kontiki_replication::Member;
-use kontiki_server::backup::{LocalSnapshot, Source};
-use kontiki_server::{IDENTITY, Identity, backup, next_cluster_id};
+use kontiki_server::backup::{self, LocalSnapshot, Source};
 use serde_json::json;
 use tempfile::NamedTempFile;
 
@@ -58,19 +55,7 @@ enum Action {
         format: FormatArgs,
     },
     /// Create the data directory of a new cluster's first replica from a snapshot
-    Restore {
-        #[command(flatten)]
-        source: Source,
-        /// Data directory to create; must be empty if it exists
-        #[arg(long)]
-        to: PathBuf,
-        /// host:port at which other replicas will reach this one [default: as for `kontiki server`]
-        #[arg(long)]
-        advertise_peer: Option<String>,
-        /// host:port at which clients will reach this replica [default: as for `kontiki server`]
-        #[arg(long)]
-        advertise: Option<String>,
-    },
+    Restore(restore::Args),
 }
 
 pub async fn run(args: Args) -> Result<()> {
@@ -85,12 +70,7 @@ pub async fn run(args: Args) -> Result<()> {
         Action::Status { source, format } => {
             status(&source.fetch(&std::env::temp_dir()).await?, format)
         }
-        Action::Restore {
-            source,
-            to,
-            advertise_peer,
-            advertise,
-        } => restore(&source, &to, advertise_peer, advertise).await,
+        Action::Restore(args) => restore::run(&args).await,
     }
 }
 
@@ -180,162 +160,4 @@ fn status(snapshot: &LocalSnapshot, format: FormatArgs) -> Result<()> {
         println!("it contains the cluster's private keys: keep it secret")
     }
     Ok(())
-}
-
-async fn restore(
-    source: &Source,
-    to: &Path,
-    advertise_peer: Option<String>,
-    advertise: Option<String>,
-) -> Result<()> {
-    let mut progress = Progress::default();
-    progress.begin("restoring");
-    let is_new = check_empty(to)?;
-    // A download goes to the file system that must have room for the data anyway.
-    let scratch_dir = to.ancestors().find(|dir| dir.is_dir());
-    let snapshot = source.fetch(scratch_dir.unwrap_or(Path::new("."))).await?;
-    let failed = || format!("failed to restore {}", snapshot.location);
-    // Verify the whole snapshot before creating anything.
-    let saved = snapshot
-        .read(|file| Ok(offline::status(file)?))
-        .with_context(failed)?;
-    let cluster_id = next_cluster_id(&saved.cluster_id);
-    let flags = [
-        ("advertise", &advertise),
-        ("advertise-peer", &advertise_peer),
-    ];
-    let flags = flags.map(|(name, value)| match value {
-        Some(value) => format!(" --{name} {value}"),
-        None => String::new(),
-    });
-    let config = ServerConfig {
-        advertise: advertise.clone().unwrap_or_default(),
-        advertise_peer: advertise_peer.clone().unwrap_or_default(),
-        ..ServerConfig::default()
-    };
-    crate::preflight::server(&config).ensure_valid()?;
-    let config = config.complete()?;
-    let member = Member {
-        id: 1,
-        name: config.name,
-        peer_endpoint: config.advertise_peer,
-        api_endpoint: config.advertise,
-        voter: true,
-        leader: false,
-        matched_index: None,
-    };
-    files::create_private_dir(to)?;
-    let restored = snapshot.read(|file| create_data_dir(file, to, &cluster_id, &member));
-    let (summary, has_keys) = restored.with_context(failed).inspect_err(|_| {
-        // A partial restore would block the next attempt.
-        for part in [STORE, PKI] {
-            let _ = std::fs::remove_dir_all(to.join(part));
-        }
-        if is_new {
-            let _ = std::fs::remove_dir(to);
-        }
-    })?;
-    progress.end(&format!(
-        "revision {}, continuing at {}",
-        summary.revision,
-        summary.revision + offline::REVISION_STEP
-    ));
-    if Path::new(&snapshot.location) != source.location {
-        println!("  from            {}", snapshot.location);
-    }
-    println!(
-        "\nStart it with `kontiki server --data-dir {}{}`, then join further replicas.\n\
-         If you reuse the old replica's --config, remove replica-id, cluster-id and initial-members from it.",
-        to.display(),
-        flags.concat()
-    );
-    if !has_keys {
-        println!(
-            "The snapshot contains no keys. To keep the old ones, copy the old replica's pki directory there."
-        );
-    }
-    Ok(())
-}
-
-/// Fails unless the directory is empty or missing. Returns whether it is missing.
-fn check_empty(dir: &Path) -> Result<bool> {
-    match std::fs::read_dir(dir) {
-        Ok(mut entries) => match entries.next() {
-            None => Ok(false),
-            Some(_) => bail!(
-                "{} is not empty; choose an empty or new directory",
-                dir.display()
-            ),
-        },
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(true),
-        Err(error) => Err(error).with_context(|| format!("cannot read {}", dir.display())),
-    }
-}
-
-/// Writes the state, the keys, and last the identity, without which the directory does not count as a replica's.
-fn create_data_dir(
-    file: &Path,
-    to: &Path,
-    cluster_id: &str,
-    member: &Member,
-) -> Result<(offline::Summary, bool)> {
-    let (summary, keys) = offline::restore(file, &to.join(STORE), cluster_id, member)?;
-    save_keys(&to.join(PKI), &keys)?;
-    let identity = Identity {
-        cluster_id: cluster_id.to_owned(),
-        replica_id: member.id,
-        joined: false,
-    };
-    kontiki_config::save(&to.join(IDENTITY), &identity)?;
-    Ok((summary, !keys.is_empty()))
-}
-
-fn save_keys(dir: &Path, keys: &Keys) -> Result<()> {
-    if keys.is_empty() {
-        return Ok(());
-    }
-    files::create_private_dir(dir)?;
-    for (name, content) in keys {
-        // Names are used as paths, so a forged snapshot could otherwise write anywhere.
-        if name != KEYRING_FILE && !kontiki_pki::SERVER_FILES.contains(&name.as_str()) {
-            bail!("the snapshot contains an unknown key file {name:?}");
-        }
-        files::write_private(&dir.join(name), content.as_bytes())?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn restore_needs_an_empty_directory_and_cleans_up_on_failure() {
-        let temp = tempfile::tempdir().unwrap();
-        let file = temp.path().join("file.snapshot");
-        std::fs::write(&file, "no snapshot").unwrap();
-        let to = temp.path().join("to");
-        let source = Source::from_file(&file);
-        let attempt = || restore(&source, &to, None, Some("127.0.0.1:2".into()));
-        let error = format!("{:#}", attempt().await.unwrap_err());
-        assert!(error.contains("failed to restore"), "{error}");
-        assert!(!to.exists());
-        std::fs::create_dir(&to).unwrap();
-        std::fs::write(to.join("anything"), "").unwrap();
-        let error = attempt().await.unwrap_err().to_string();
-        assert!(error.contains("is not empty"), "{error}");
-        assert_eq!(std::fs::read_dir(&to).unwrap().count(), 1);
-    }
-
-    #[test]
-    fn unknown_key_names_are_rejected() {
-        let temp = tempfile::tempdir().unwrap();
-        let dir = temp.path().join(PKI);
-        let keys = |name: &str| Keys::from([(name.to_owned(), "key".to_owned())]);
-        save_keys(&dir, &keys("api-ca.key")).unwrap();
-        assert_eq!(files::read(&dir.join("api-ca.key")).unwrap(), "key");
-        for name in ["../escaped", "/tmp/escaped", "admin.key"] {
-            assert!(save_keys(&dir, &keys(name)).is_err(), "{name}");
-        }
-    }
 }

@@ -149,7 +149,21 @@ impl Plan {
         })
     }
 
+    /// The id as the replica has it, or else the node, which only knows the part that restores keep.
+    fn cluster_id(&self) -> Option<String> {
+        let of_replica = self.replica.as_ref().and_then(|(_, it)| it.cluster_id());
+        of_replica.map(str::to_owned).or_else(|| {
+            let path = self.node.as_ref()?.config.data_dir.join("cluster-id");
+            Some(kontiki_io::files::read(&path).ok()?.trim().to_owned())
+        })
+    }
+
     fn print(&self, machine: &Machine, args: &Args) {
+        let host = kontiki_config::host_name();
+        match self.cluster_id() {
+            Some(id) => println!("This machine, {host}, belongs to cluster {id}."),
+            None => println!("This machine is {host}."),
+        }
         println!("This will:");
         if let Some(node) = &self.node {
             println!("  - {}", node.describe());

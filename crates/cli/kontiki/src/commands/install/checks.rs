@@ -9,6 +9,7 @@ use kontiki_config::{AgentConfig, GatewayConfig, ServerConfig};
 use kontiki_local::docker;
 use kontiki_local::networks::UsedNetworks;
 use kontiki_pki::Token;
+use kontiki_server::{IDENTITY, Identity, cluster_settings, generation, successor};
 use tokio::net::TcpStream;
 
 use super::access;
@@ -22,7 +23,11 @@ const MIN_FREE_BYTES: u64 = 256 << 20;
 const SERVICE_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 pub async fn server(machine: &Machine, draft: &Draft<ServerConfig>) -> Result<()> {
-    let config = &draft.config;
+    check_same_generation(draft).await?;
+    let config = &mut draft.config.clone();
+    for warning in cluster_settings::inherit(config)? {
+        kontiki_io::output::warn(&warning);
+    }
     preflight::server(config).ensure_valid()?;
     config.clone().complete()?;
     let ports = [
@@ -35,6 +40,26 @@ pub async fn server(machine: &Machine, draft: &Draft<ServerConfig>) -> Result<()
     }
     if config.join.is_some() {
         can_join(draft).await?;
+    }
+    Ok(())
+}
+
+/// Refuses to start an existing replica in place of joining a cluster that was restored from its
+/// own. The token does not show that, because both have the same certificate authority.
+async fn check_same_generation(draft: &Draft<ServerConfig>) -> Result<()> {
+    let dir = &draft.config.data_dir;
+    let Some(endpoint) = draft.join_endpoint.as_ref().filter(|_| draft.has_joined) else {
+        return Ok(());
+    };
+    let Identity { cluster_id, .. } = kontiki_config::load(&dir.join(IDENTITY))?;
+    let asking = async { Ok(successor::generation_at(endpoint, dir, &cluster_id).await) };
+    let found = access::bounded(asking).await.ok().flatten();
+    if found.is_some_and(|it| it != generation(&cluster_id)) {
+        let dir = dir.display();
+        bail!(
+            "this machine has a replica of cluster {cluster_id}, which a restore or recovery has separated from the cluster at \
+             {endpoint}; to join that one, run `systemctl stop kontiki@server` and `mv {dir} {dir}.old`, then this command again"
+        );
     }
     Ok(())
 }

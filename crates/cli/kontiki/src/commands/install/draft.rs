@@ -5,7 +5,9 @@ use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context as _, Result, bail};
-use kontiki_config::{AgentConfig, JoinConfig, ServerConfig, without_defaults};
+use kontiki_config::{
+    AgentConfig, JoinConfig, ServerConfig, without_defaults, without_defaults_except,
+};
 use kontiki_io::files;
 use kontiki_pki::Token;
 
@@ -25,6 +27,8 @@ pub struct Draft<T> {
     pub token: Option<Token>,
     /// The data directory belonged to a cluster when the command started.
     pub has_joined: bool,
+    /// The replica that this command was told to join, even if the config keeps an earlier one.
+    pub join_endpoint: Option<String>,
     installed: Option<T>,
 }
 
@@ -52,6 +56,7 @@ impl<T: RoleConfig> Draft<T> {
         }
         let mut draft = Self {
             has_joined: config.has_joined(),
+            join_endpoint: None,
             config,
             token: None,
             installed,
@@ -94,6 +99,7 @@ impl<T: RoleConfig> Draft<T> {
         let Some(join) = join.filter(|join| Some(join) != installed.as_ref()) else {
             return Ok(());
         };
+        self.join_endpoint = Some(join.endpoint.clone());
         let own_file = machine.token(T::ROLE);
         self.token = match &join.token_file {
             Some(file) if file == Path::new(STDIN) => {
@@ -139,6 +145,7 @@ impl<T: RoleConfig> Draft<T> {
             let old = files::read_verbatim(&path)?;
             files::write_private(&machine.previous_config(T::ROLE), old.as_bytes())?;
         }
+        let text = without_defaults_except(&self.config, &self.config.stated_keys())?;
         files::create_private_dir(&machine.path(CONFIG_DIR))?;
         files::write_private(&path, format!("{HEADER}{text}").as_bytes())?;
         Ok(true)

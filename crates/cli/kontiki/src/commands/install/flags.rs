@@ -73,7 +73,7 @@ pub struct NodeFlags {
 
 /// Overrides a replica's config with the flags of `kontiki server`.
 pub fn server(flags: server::Args, before: ServerConfig) -> Result<ServerConfig> {
-    let mut config = server::merge(flags, before.clone());
+    let mut config = server::merge(flags, before.clone())?;
     for (path, before) in [
         (&mut config.audit_policy_file, before.audit_policy_file),
         (&mut config.audit_log_file, before.audit_log_file),

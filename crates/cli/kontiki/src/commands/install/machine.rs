@@ -1,11 +1,14 @@
 //! The roles that a machine can have, and where their files are.
 
+use std::collections::BTreeSet;
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, bail};
-use kontiki_config::{AgentConfig, GatewayConfig, JoinConfig, PKI, ServerConfig};
+use kontiki_config::{
+    AgentConfig, GatewayConfig, InheritedSettings, JoinConfig, PKI, ServerConfig,
+};
 use kontiki_io::files;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -97,6 +100,11 @@ pub trait RoleConfig: Clone + Default + Serialize + DeserializeOwned {
         Vec::new()
     }
 
+    /// The keys to save even if they have their default values.
+    fn stated_keys(&self) -> BTreeSet<String> {
+        BTreeSet::new()
+    }
+
     fn name(&self) -> String {
         match self.configured_name() {
             "" => kontiki_config::host_name(),
@@ -148,10 +156,17 @@ impl RoleConfig for ServerConfig {
     shared_fields!(name);
 
     fn networks(&self) -> Vec<(&'static str, String)> {
+        let mut config = self.clone();
+        // The check of the config reports a contradiction or a damaged file.
+        let _ = InheritedSettings::load(&self.data_dir).and_then(|it| it.apply(&mut config));
         vec![
-            ("cluster-cidr", self.cluster_cidr.clone()),
-            ("service-cidr", self.service_cidr.clone()),
+            ("cluster-cidr", config.cluster_cidr),
+            ("service-cidr", config.service_cidr),
         ]
+    }
+
+    fn stated_keys(&self) -> BTreeSet<String> {
+        self.stated.clone()
     }
 }
 

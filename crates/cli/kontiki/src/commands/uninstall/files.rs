@@ -17,9 +17,11 @@ use crate::commands::install::units::{LOCAL_PROGRAM, LOCAL_UNITS, PACKAGED_PROGR
 const SERVER_FILES: &[&str] = &[
     "had-store",
     "had-vote",
+    "inherited",
     "manifests",
     "other-cluster",
     "store",
+    "superseded",
     "kubeconfig",
     "identity",
 ];

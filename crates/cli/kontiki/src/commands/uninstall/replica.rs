@@ -14,7 +14,7 @@ use kontiki_proto::cluster::{
     GetStatusResponse, Member, RemoveMemberRequest, TransferLeadershipRequest,
 };
 use kontiki_server::process::replica_picker;
-use kontiki_server::{IDENTITY, Identity};
+use kontiki_server::{IDENTITY, Identity, generation, successor};
 use serde_json::Value;
 
 use crate::commands::install::access;
@@ -30,6 +30,7 @@ const RETRY: Duration = Duration::from_secs(1);
 /// What it means for the cluster that this replica goes.
 pub struct Departure {
     id: u64,
+    cluster_id: Option<String>,
     effect: Effect,
     /// Access to a replica that has a leader.
     admin: Option<ClientConfig>,
@@ -39,6 +40,8 @@ pub struct Departure {
 enum Effect {
     /// It has never joined, or it has been removed.
     NoMember,
+    /// A restore or a recovery has replaced its cluster, in which its id may be another replica's.
+    Superseded,
     /// It is the only voter. The number of nodes is known if it runs.
     EndsCluster { n_nodes: Option<u64> },
     /// The members that remain, which have a quorum.
@@ -84,6 +87,7 @@ impl Departure {
     async fn find(config: &ServerConfig) -> Self {
         let mut departure = Self {
             id: 0,
+            cluster_id: None,
             effect: Effect::NoMember,
             admin: None,
         };
@@ -96,6 +100,7 @@ impl Departure {
             return departure;
         };
         departure.id = identity.replica_id;
+        departure.cluster_id = Some(identity.cluster_id.clone());
         let known = known_replicas(config);
         let own = access::admin(config).ok();
         let others = own.iter().flat_map(|own| known.iter().map(|it| own.at(it)));
@@ -107,8 +112,23 @@ impl Departure {
             .filter_map(|(admin, status)| {
                 Some((admin, status.ok().filter(|it| it.leader_id != 0)?))
             });
+        // Clusters before and after a restore accept the same credentials.
+        let (same, others): (Vec<_>, Vec<_>) =
+            led.partition(|(_, it)| it.cluster_id == identity.cluster_id);
+        let later = others
+            .into_iter()
+            .find(|(_, it)| generation(&it.cluster_id) > generation(&identity.cluster_id));
+        if later.is_some() || successor::is_superseded(&config.data_dir, &identity.cluster_id) {
+            departure.effect = Effect::Superseded;
+            // This machine's node belongs to the new cluster.
+            departure.admin = later.map(|(admin, _)| admin);
+            return departure;
+        }
         // The leader knows best who is a member. A replica that was removed may not have heard of it.
-        match led.max_by_key(|(_, it)| (it.term, it.replica_id == it.leader_id)) {
+        match same
+            .into_iter()
+            .max_by_key(|(_, it)| (it.term, it.replica_id == it.leader_id))
+        {
             Some((admin, status)) => {
                 departure.effect = Effect::of(identity.replica_id, status);
                 departure.admin = Some(admin);
@@ -124,6 +144,10 @@ impl Departure {
 
     pub fn admin(&self) -> Option<ClientConfig> {
         self.admin.clone()
+    }
+
+    pub fn cluster_id(&self) -> Option<&str> {
+        self.cluster_id.as_deref()
     }
 
     pub fn ends_cluster(&self) -> bool {
@@ -156,6 +180,9 @@ impl Departure {
             Effect::NoMember => {
                 format!("stop the replica {name}, which is not a member of a cluster")
             }
+            Effect::Superseded => {
+                format!("stop the replica {name}, whose cluster a restore or recovery has replaced")
+            }
             Effect::EndsCluster { n_nodes } => {
                 let nodes = n_nodes
                     .map(|n| format!(" (nodes: {n})"))
@@ -186,7 +213,7 @@ impl Departure {
         let remove_later =
             format!("when the cluster has a quorum, run `{remove_later}` on another machine");
         match (&self.effect, &self.admin) {
-            (Effect::NoMember, _) => return Ok("removed".to_owned()),
+            (Effect::NoMember | Effect::Superseded, _) => return Ok("removed".to_owned()),
             (Effect::EndsCluster { .. }, _) => return Ok("the cluster was deleted".to_owned()),
             (Effect::Leaves(others), Some(admin)) => match remove(admin, self.id, others).await {
                 Ok(()) => {

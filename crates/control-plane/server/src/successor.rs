@@ -1,0 +1,118 @@
+//! Keeps a replica from serving once its cluster has been restored or recovered without it.
+//!
+//! The old replicas have the same keys as the new ones. Two of three would have a quorum, accept
+//! writes, and take the virtual IP.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use futures::future::join_all;
+use kontiki_client::grpc;
+use kontiki_config::{PKI, ServerConfig};
+use kontiki_consensus::{Consensus, lineage};
+use kontiki_failover::ReplicaPicker;
+use kontiki_io::files;
+use kontiki_pki::CertKeyPair;
+use serde::{Deserialize, Serialize};
+
+use crate::identity::generation;
+
+/// The file that records the successor. Without it, a service manager's next restart would succeed
+/// whenever the successor is briefly away.
+const SUPERSEDED: &str = "superseded.toml";
+/// The longest that a member whose machine is down delays the start of another one.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A replica of the cluster that has replaced this one.
+#[derive(Serialize, Deserialize)]
+struct Successor {
+    endpoint: String,
+    generation: u64,
+}
+
+/// The generation of the replica at `endpoint`, if that serves and has the lineage of `cluster_id`.
+/// `data_dir` provides the credentials. The caller must apply a time-out.
+pub async fn generation_at(endpoint: &str, data_dir: &Path, cluster_id: &str) -> Option<u64> {
+    let pki = data_dir.join(PKI);
+    let admin = CertKeyPair::load(&pki, "admin").ok()??;
+    let ca_pem = files::read(&pki.join("api-ca.crt")).ok()?;
+    let channel = grpc::replica(endpoint, &ca_pem, &admin).await.ok()?;
+    let picker = ReplicaPicker::default();
+    let connection = picker.verify(endpoint, channel).await.ok()?;
+    let list = connection.replicas()?;
+    (list.cluster_id == lineage(cluster_id)).then_some(list.generation)
+}
+
+/// The successor that an earlier start has found, unless this replica has been recovered since.
+fn recorded(data_dir: &Path, cluster_id: &str) -> Option<Successor> {
+    let successor: Successor = kontiki_config::load(&data_dir.join(SUPERSEDED)).ok()?;
+    (successor.generation > generation(cluster_id)).then_some(successor)
+}
+
+/// Whether a start of the replica in `data_dir` has found that its cluster was replaced.
+pub fn is_superseded(data_dir: &Path, cluster_id: &str) -> bool {
+    recorded(data_dir, cluster_id).is_some()
+}
+
+/// Fails if a later generation serves at the address of another member, or at that of `[join]`.
+pub(crate) async fn check(config: &ServerConfig, consensus: &Consensus) -> Result<()> {
+    let (dir, cluster_id) = (&config.data_dir, consensus.cluster_id());
+    let marker = dir.join(SUPERSEDED);
+    let successor = match recorded(dir, cluster_id) {
+        Some(successor) => successor,
+        None => {
+            let Some(successor) = find(config, consensus).await else {
+                return Ok(());
+            };
+            kontiki_config::save(&marker, &successor)?;
+            successor
+        }
+    };
+    bail!(
+        "{} is from before a restore or recovery: the replica at {} has replaced its cluster {cluster_id}. To join the new \
+         cluster, move this directory away and use `kontiki token create --role server`. To go back to the old one, stop the \
+         new one and delete {}",
+        dir.display(),
+        successor.endpoint,
+        marker.display()
+    )
+}
+
+async fn find(config: &ServerConfig, consensus: &Consensus) -> Option<Successor> {
+    let cluster_id = consensus.cluster_id();
+    let ask = |endpoint: String| async move {
+        let asking = generation_at(&endpoint, &config.data_dir, cluster_id);
+        let found = tokio::time::timeout(START_TIMEOUT, asking).await.ok()??;
+        (found > generation(cluster_id)).then_some(Successor {
+            endpoint,
+            generation: found,
+        })
+    };
+    let endpoints = consensus
+        .members()
+        .into_iter()
+        .filter(|member| member.id != consensus.id())
+        .map(|member| member.api_endpoint)
+        .chain(config.join.iter().map(|join| join.endpoint.clone()));
+    let answers = join_all(endpoints.map(ask)).await;
+    answers.into_iter().flatten().next()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recovery_of_a_superseded_replica_lets_it_start_again() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(!is_superseded(dir.path(), "c"));
+        let successor = Successor {
+            endpoint: "a:1".into(),
+            generation: 5,
+        };
+        kontiki_config::save(&dir.path().join(SUPERSEDED), &successor).unwrap();
+        assert!(is_superseded(dir.path(), "c"));
+        assert!(!is_superseded(dir.path(), &crate::next_cluster_id("c")));
+    }
+}
