@@ -6,6 +6,7 @@ use std::io::{self, Read as _};
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
+use kontiki_apimachinery::semver::Version;
 use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
 
@@ -68,6 +69,11 @@ pub struct Build {
 }
 
 impl Build {
+    /// Whether going to this build from `version` is a downgrade. Builds of one version are equal.
+    pub fn is_older_than(&self, version: &str) -> bool {
+        precedence(&self.version) < precedence(version)
+    }
+
     /// The first complete marker in these bytes.
     pub fn find(bytes: &[u8]) -> Option<Self> {
         memchr::memmem::find_iter(bytes, MARKER).find_map(|start| {
@@ -76,6 +82,11 @@ impl Build {
             serde_json::from_slice(&rest[..end]).ok()
         })
     }
+}
+
+/// Orders versions such as `1.2.3-rc.1 (commit)` as semantic versions. One that is invalid comes before all others.
+fn precedence(version: &str) -> Option<Version> {
+    Version::parse_lenient(version.split([' ', '+']).next()?).ok()
 }
 
 /// A binary of Kontiki that can be upgraded to.
@@ -161,6 +172,14 @@ pub(crate) mod tests {
         bytes
     }
 
+    /// Like `fake`, of an earlier version.
+    pub(crate) fn older_fake() -> Vec<u8> {
+        let mut bytes = fake(0);
+        let at = memchr::memmem::find(&bytes, b"7.0.0").unwrap();
+        bytes[at] = b'6';
+        bytes
+    }
+
     pub(crate) fn inspect(bytes: &[u8]) -> Result<Binary, Error> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, bytes).unwrap();
@@ -198,6 +217,12 @@ pub(crate) mod tests {
         ));
         bytes[40..48].fill(0xff);
         assert!(matches!(inspect(&bytes), Err(Error::Truncated)));
+    }
+
+    #[test]
+    fn pre_releases_are_ordered_by_their_numbers() {
+        let versions = ["1.0.0-rc.1 (b)", "1.0.0-rc.2 (a)", "1.0.0-rc.10", "1.0.0"];
+        assert!(versions.map(precedence).is_sorted_by(|a, b| a < b));
     }
 
     #[test]

@@ -9,9 +9,10 @@ use kontiki_network::handover;
 use nix::sys::signal::Signal;
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 
-use crate::binary::Digest;
+use crate::binary::{Binary, Digest};
 use crate::error::{Error, cannot};
 use crate::folder::{Folder, is_private, is_same_file};
+use crate::record::{Installed, Record};
 use crate::supervisor;
 
 /// The running binary, even if its file has been replaced or deleted.
@@ -111,19 +112,19 @@ fn choose(folder: &Folder, path: &Path, content: &Path) -> Result<Option<PathBuf
             "the process was stopped, or its machine restarted, during the trial".into(),
         );
     }
+    if record.installed.as_ref().is_some_and(|it| it.path == path) {
+        follow_replacement(folder, &mut record, path, content)?;
+    }
     let mut chosen = None;
-    if let (Some(current), Some(installed)) = (&record.current, &record.installed) {
+    if let (Some(current), Some(installed)) = (&record.current, &record.installed)
+        && Digest::of_file(content)? == installed.sha256
+    {
         let binary = folder.binary(current);
-        if Digest::of_file(content)? == installed.sha256 {
-            check_trusted(&binary).map_err(|error| Error::UnusableRecord {
-                path: binary.clone(),
-                reason: error.to_string(),
-            })?;
-            chosen = Some(binary);
-        } else if path == installed.path {
-            // A package or an administrator has replaced the installed binary since, and the later change wins.
-            (record.current, record.previous) = (None, None);
-        }
+        check_trusted(&binary).map_err(|error| Error::UnusableRecord {
+            path: binary.clone(),
+            reason: error.to_string(),
+        })?;
+        chosen = Some(binary);
     }
     if record != stored {
         match folder.write(&record) {
@@ -133,6 +134,67 @@ fn choose(folder: &Folder, path: &Path, content: &Path) -> Result<Option<PathBuf
         }
     }
     Ok(chosen)
+}
+
+/// Handles an installed binary that a package or an administrator has replaced since the last
+/// upgrade. The later change wins, unless it is a downgrade.
+fn follow_replacement(
+    folder: &Folder,
+    record: &mut Record,
+    path: &Path,
+    content: &Path,
+) -> Result<(), Error> {
+    if record.current.is_none() && record.upgraded_to.is_none() {
+        return Ok(());
+    }
+    let sha256 = Digest::of_file(content)?;
+    if record
+        .installed
+        .as_ref()
+        .is_some_and(|it| it.sha256 == sha256)
+    {
+        return Ok(());
+    }
+    let build_of = |path: &Path| Binary::inspect(path).ok().map(|it| it.build);
+    let kept = record
+        .current
+        .as_ref()
+        .and_then(|it| build_of(&folder.binary(it)));
+    let upgraded_to = kept
+        .as_ref()
+        .map(|it| it.version.clone())
+        .or(record.upgraded_to.clone());
+    let downgrade = build_of(content)
+        .zip(upgraded_to)
+        .filter(|(own, newer)| own.is_older_than(newer));
+    if let Some((own, newer)) = downgrade {
+        if kept.is_some() {
+            eprintln!("{}", downgrade_refused(path, &own.version, &newer, folder));
+            let path = path.to_owned();
+            record.installed = Some(Installed { path, sha256 });
+            return Ok(());
+        }
+        eprintln!(
+            "warning: downgrading from {newer} to {}, because {} was replaced while this process was stopped",
+            own.version,
+            path.display()
+        );
+    }
+    if record.current.take().is_some() {
+        record.previous = None;
+    }
+    record.upgraded_to = None;
+    Ok(())
+}
+
+/// The message about an older binary that was installed over an upgraded one.
+pub(crate) fn downgrade_refused(path: &Path, older: &str, newer: &str, folder: &Folder) -> String {
+    format!(
+        "{} was replaced by the older version {older}, but this process stays at {newer}; to go back, use `kontiki upgrade \
+         --allow-downgrade`, or stop the process and delete {}",
+        path.display(),
+        folder.0.display()
+    )
 }
 
 fn check_trusted(binary: &Path) -> io::Result<()> {
@@ -171,7 +233,8 @@ mod tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::record::{Installed, Record, Trial};
+    use crate::binary::tests::{fake, older_fake};
+    use crate::record::Trial;
 
     /// A process that has been upgraded once, and is on trial with a second binary.
     fn upgraded(dir: &Path) -> (Folder, PathBuf, PathBuf) {
@@ -233,6 +296,22 @@ mod tests {
         fs::rename(elsewhere, &path).unwrap();
         assert_eq!(choose(&folder, &path, &path).unwrap(), None);
         assert!(!current.exists());
+    }
+
+    #[test]
+    fn older_installed_binary_does_not_win() {
+        let dir = tempfile::tempdir().unwrap();
+        let (folder, path, current) = upgraded(dir.path());
+        fs::write(&current, fake(0)).unwrap();
+        fs::write(&path, older_fake()).unwrap();
+        for _ in 0..2 {
+            assert_eq!(
+                choose(&folder, &path, &path).unwrap().as_ref(),
+                Some(&current)
+            );
+        }
+        fs::write(&path, fake(1)).unwrap();
+        assert_eq!(choose(&folder, &path, &path).unwrap(), None);
     }
 
     #[test]

@@ -19,6 +19,9 @@ pub(crate) struct Record {
     pub installed: Option<Installed>,
     /// The binary in the folder that runs in its place.
     pub current: Option<Digest>,
+    /// The version that the last upgrade has brought this process to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgraded_to: Option<String>,
     /// The binary that ran before the last upgrade, which is kept for going back.
     pub previous: Option<Digest>,
     /// Whether that upgrade has succeeded on all processes.
@@ -59,6 +62,7 @@ impl Default for Record {
             version: VERSION,
             installed: None,
             current: None,
+            upgraded_to: None,
             previous: None,
             is_finished: false,
             trial: None,

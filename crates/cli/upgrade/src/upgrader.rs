@@ -5,6 +5,7 @@ mod rehearsal;
 #[cfg(test)]
 mod tests;
 
+use std::convert::Infallible;
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::pin::pin;
@@ -32,6 +33,8 @@ use crate::supervisor::StopSignals;
 const RESPONSE_DELAY: Duration = Duration::from_millis(100);
 /// How long the process may take to stop for a restart. Its files are safe against a crash, and so against this too.
 const STOP_TIMEOUT: Duration = Duration::from_secs(45);
+/// How often the installed binary is checked for a downgrade, in case the machine loses power.
+const DOWNGRADE_CHECK_PERIOD: Duration = Duration::from_secs(60);
 const MAX_TRIAL_ID_BYTES: usize = 64;
 
 static CURRENT: OnceLock<Arc<Upgrader>> = OnceLock::new();
@@ -90,7 +93,9 @@ impl Upgrader {
         };
         let (mut signals, is_stopping) = tokio::select! {
             restart = restart => restart?,
+            never = upgrader.watch_installed() => match never {},
             result = &mut work => {
+                upgrader.prevent_downgrade(None).await;
                 // The supervisor holds the sockets, and the previous binary continues with them.
                 if upgrader.is_on_trial {
                     handover::drain().await;
@@ -123,6 +128,30 @@ impl Upgrader {
             }
         }
         Err(Error::Restart(supervisor.exec()).into())
+    }
+
+    async fn watch_installed(self: &Arc<Self>) -> Infallible {
+        let mut seen = None;
+        loop {
+            sleep(DOWNGRADE_CHECK_PERIOD).await;
+            seen = self.prevent_downgrade(seen).await;
+        }
+    }
+
+    /// Runs [`Files::prevent_downgrade`], logs its outcome, and returns what it has seen.
+    async fn prevent_downgrade(self: &Arc<Self>, mut seen: Option<Digest>) -> Option<Digest> {
+        let (upgrader, mut files) = (Arc::clone(self), Arc::clone(&self.files).lock_owned().await);
+        let check = move || {
+            match files.prevent_downgrade(&upgrader.build, &mut seen) {
+                Ok(None) => {}
+                Ok(Some(warning)) => tracing::warn!("{warning}"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot tell which version the installed binary will start")
+                }
+            }
+            seen
+        };
+        tokio::task::spawn_blocking(check).await.ok()?
     }
 
     /// Whether an upgrade has brought this process to its binary and may still take it back. Until it has finished, the process
@@ -292,6 +321,7 @@ impl Upgrader {
             return Err(Error::NoTrial);
         }
         record.confirm_trial();
+        record.upgraded_to = Some(self.build.version.clone());
         files.folder.write(record)?;
         tracing::info!(
             user,

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use kontiki_proto::cluster::ReceiveBinary;
 
-use crate::binary::{Binary, Digest};
+use crate::binary::{Binary, Build, Digest};
 use crate::error::{Error, cannot};
 use crate::folder::{Folder, is_private, rename};
-use crate::launch::{RUNNING, own_path};
+use crate::launch::{RUNNING, downgrade_refused, own_path};
 use crate::record::{Installed, Record};
 use crate::{MAX_BINARY_BYTES, PART_BYTES, RESERVED_BYTES};
 
@@ -103,6 +103,42 @@ impl Files {
         self.folder.create()?;
         let path = self.folder.binary(&running);
         copy_atomically(&self.own_content, &path, 0o700).map_err(cannot("write", &path))
+    }
+
+    /// If an older binary has been installed over this upgraded one, records that it is to start
+    /// this one, and returns a warning. The older version may not know to do that by itself.
+    /// `seen` is the installed binary at the last call.
+    pub fn prevent_downgrade(
+        &mut self,
+        own: &Build,
+        seen: &mut Option<Digest>,
+    ) -> Result<Option<String>, Error> {
+        let mut record = self.folder.read()?;
+        let Some(recorded) = record.installed.clone().filter(|_| record.trial.is_none()) else {
+            return Ok(None);
+        };
+        let installed = self.installed()?;
+        let is_replaced = installed.path == recorded.path && installed.sha256 != recorded.sha256;
+        if !is_replaced || seen.as_ref() == Some(&installed.sha256) {
+            return Ok(None);
+        }
+        let running = self.running()?;
+        let is_upgraded = *record.current.as_ref().unwrap_or(&recorded.sha256) == running;
+        let found = Binary::inspect(&installed.path)?.build;
+        let mut warning = None;
+        if is_upgraded && found.is_older_than(&own.version) {
+            self.keep_running()?;
+            (record.current, record.installed) = (Some(running), Some(installed.clone()));
+            self.folder.write(&record)?;
+            warning = Some(downgrade_refused(
+                &installed.path,
+                &found.version,
+                &own.version,
+                &self.folder,
+            ));
+        }
+        *seen = Some(installed.sha256);
+        Ok(warning)
     }
 
     pub fn free_bytes(&self) -> Result<u64, Error> {

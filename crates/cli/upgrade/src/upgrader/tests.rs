@@ -7,7 +7,7 @@ use kontiki_proto::cluster::{
 };
 
 use super::*;
-use crate::binary::tests::{fake, inspect};
+use crate::binary::tests::{fake, inspect, older_fake};
 use crate::folder::Folder;
 use crate::{MAX_BINARY_BYTES, PART_BYTES};
 
@@ -98,6 +98,46 @@ fn confirm(id: &str) -> Action {
     Action::Confirm(ConfirmTrial {
         trial_id: id.into(),
     })
+}
+
+#[test]
+fn older_package_is_told_to_start_the_upgraded_binary() {
+    for (package, is_kept) in [(older_fake(), true), (fake(7), false)] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut process = Process::start(dir.path(), "server");
+        process.upgrade();
+        fs::write(dir.path().join("bin/kontiki"), &package).unwrap();
+        let warning = process
+            .files()
+            .prevent_downgrade(&process.0.build, &mut None);
+        assert_eq!(warning.unwrap().is_some(), is_kept);
+        // This is the condition on which every version starts `current` in its own place.
+        let record = process.files().folder.read().unwrap();
+        let is_recorded = record.installed.unwrap().sha256 == inspect(&package).unwrap().digest;
+        assert_eq!((is_recorded, record.current), (is_kept, Some(new_digest())));
+    }
+}
+
+#[test]
+fn older_binary_over_a_replaced_one_keeps_a_copy_of_the_running_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut process = Process::start(dir.path(), "server");
+    process.upgrade();
+    let (installed, running) = (dir.path().join("bin/kontiki"), dir.path().join("running"));
+    let mut files = process.files();
+    files.replaceable_tree = Some(dir.path().to_owned());
+    let mut record = files.folder.read().unwrap();
+    files.install(&mut record).unwrap();
+    // The process has restarted from the installed binary, and the upgrade's copy is gone.
+    let copy = files.folder.binary(&new_digest());
+    fs::rename(&copy, &running).unwrap();
+    (files.own_path, files.own_content) = (installed.clone(), running);
+    fs::write(&installed, older_fake()).unwrap();
+    files
+        .prevent_downgrade(&process.0.build, &mut None)
+        .unwrap();
+    assert_eq!(files.folder.read().unwrap().current, Some(new_digest()));
+    assert_eq!(fs::read(copy).unwrap(), new());
 }
 
 #[test]

@@ -4,7 +4,6 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 
 use anyhow::{Result, bail};
-use kontiki_apimachinery::semver::Version;
 use kontiki_io::output::size;
 use kontiki_proto::cluster::{GetStatusResponse, ProcessRole, ProcessStatus};
 use kontiki_upgrade::{Binary, RESERVED_BYTES};
@@ -114,18 +113,11 @@ fn obstacle(
         Ordering::Greater if is_replica && !permissions.format_change => Some(
             "that version has a new data format, so there is no way back after a successful upgrade (see --allow-format-change)",
         ),
-        _ if precedence(&binary.build.version) < precedence(&status.version)
-            && !permissions.downgrade =>
-        {
+        _ if binary.build.is_older_than(&status.version) && !permissions.downgrade => {
             Some("it runs a newer version (see --allow-downgrade)")
         }
         _ => None,
     }
-}
-
-/// Orders versions such as `1.2.3-rc.1 (commit)` as semantic versions. One that is invalid comes before all others.
-fn precedence(version: &str) -> Option<Version> {
-    Version::parse_lenient(version.split([' ', '+']).next()?).ok()
 }
 
 /// Why no replica may be restarted now.
@@ -304,11 +296,5 @@ mod tests {
         );
         assert_eq!(health_problem(&health(false)), None);
         assert!(health_problem(&GetStatusResponse::default()).is_some());
-    }
-
-    #[test]
-    fn pre_releases_are_ordered_by_their_numbers() {
-        let versions = ["1.0.0-rc.1 (b)", "1.0.0-rc.2 (a)", "1.0.0-rc.10", "1.0.0"];
-        assert!(versions.map(precedence).is_sorted_by(|a, b| a < b));
     }
 }
