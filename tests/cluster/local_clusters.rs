@@ -36,7 +36,7 @@ impl Home {
 
 impl Drop for Home {
     fn drop(&mut self) {
-        for name in NAMES {
+        for name in NAMES.into_iter().chain(["default"]) {
             self.output(&format!("delete --name {name}"));
         }
     }
@@ -74,6 +74,35 @@ async fn named_clusters_run_side_by_side_and_leave_nothing() {
     }
     let left = ["kontiki-clusters", "kube/config"].map(|it| home.0.path().join(format!(".{it}")));
     assert!(!left.iter().any(|path| path.exists()));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn delete_names_its_cluster_and_never_guesses() {
+    let home = Home(tempfile::tempdir().unwrap());
+    home.run("start --port 0 --servers 1 --nodes 0");
+    home.run("start --name one --servers 1 --nodes 0");
+    for line in ["delete", "down --purge"] {
+        let refused = home.output(line);
+        let error = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && error.contains("`kontiki delete --name one`"),
+            "{error}"
+        );
+    }
+    assert_eq!(home.states(), ["default Running", "one Running"]);
+    let stopped = home.output("stop");
+    assert!(String::from_utf8_lossy(&stopped.stderr).contains("`kontiki stop --name one`"));
+
+    let kubectl = Kubectl::new(home.0.path().join(".kube/config"));
+    kubectl
+        .run(&["config", "use-context", "kontiki"])
+        .await
+        .unwrap();
+    assert!(
+        home.run("delete")
+            .contains("Deleting the cluster \"default\"")
+    );
+    assert_eq!(home.states(), ["one Running"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

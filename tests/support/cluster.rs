@@ -253,7 +253,7 @@ fn remove_stale_clusters(parent: &Path) {
         if is_ours && !Path::new("/proc").join(owner).exists() {
             let layout = Layout::new(&dir.join("cluster"));
             let mut down = Command::new(kontiki_binary());
-            down.args(["down", "--purge", "--data-dir"])
+            down.args(["down", "--purge", "--now", "--data-dir"])
                 .arg(layout.dir())
                 .env("KUBECONFIG", layout.kubeconfig());
             let _ = down.output();
@@ -284,7 +284,9 @@ impl Drop for LocalCluster {
                 tail.iter().rev().for_each(|line| eprintln!("{line}"));
             }
         }
-        let output = self.kontiki(&["down", "--purge"]);
+        // An earlier release has no `--now`.
+        self.binary = kontiki_binary();
+        let output = self.kontiki(&["down", "--purge", "--now"]);
         if !output.status.success() {
             eprintln!("down failed: {}", text(&output));
         }

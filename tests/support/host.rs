@@ -109,7 +109,7 @@ impl Drop for FakeHost {
                 .output();
         }
         if self.path("etc/kontiki/agent.toml").exists() {
-            self.shell(r#"kontiki agent --cleanup --config "$ROOT/etc/kontiki/agent.toml""#);
+            self.shell(r#"kontiki agent --cleanup --now --config "$ROOT/etc/kontiki/agent.toml""#);
         }
     }
 }

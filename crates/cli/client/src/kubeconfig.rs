@@ -169,6 +169,19 @@ fn listed_files(variable: &OsStr) -> Vec<PathBuf> {
     files
 }
 
+/// The name and the server of the current context of the user with this home directory, unless its
+/// kubeconfig cannot be read or shows that the cluster is not Kontiki. No server is contacted.
+pub fn current_kontiki_context(home: &Path) -> Option<(String, ClientConfig)> {
+    let mut files = listed_files(&std::env::var_os("KUBECONFIG").unwrap_or_default());
+    if files.is_empty() {
+        files.push(home.join(".kube/config"));
+    }
+    let merged = MergedKubeconfig::read(&files, None).ok()?;
+    let is_foreign = recognize::from_kubeconfig(&merged).ok()? == Some(false);
+    let server = merged.anonymous_config().ok().filter(|_| !is_foreign)?;
+    Some((merged.name().to_owned(), server))
+}
+
 /// Prints a remark about the choice of the cluster, once per process.
 fn note(message: &str) {
     static NOTE: Once = Once::new();

@@ -74,6 +74,7 @@ const EXAMPLES: &[(&str, &str)] = &[
         "a second cluster beside the first",
     ),
     ("down", "stop the cluster and keep its data"),
+    ("down --now", "the same, without waiting for pods"),
     ("down --purge", "delete it"),
     (
         "logs node-1 -f",

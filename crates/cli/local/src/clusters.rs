@@ -84,6 +84,15 @@ pub fn context(layout: &Layout) -> Option<String> {
     })
 }
 
+/// The cluster's name and directory, for messages.
+pub fn describe(layout: &Layout) -> String {
+    let dir = layout.dir().display();
+    match name(layout) {
+        Some(name) => format!("the cluster \"{name}\" in {dir}"),
+        None => format!("the cluster in {dir}"),
+    }
+}
+
 /// The flag that selects the cluster, with a space before it; empty for the default cluster.
 pub fn flag(layout: &Layout) -> String {
     match name(layout).as_deref() {

@@ -5,12 +5,12 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, Result, ensure};
-use kontiki_client::kubeconfig::shared;
+use kontiki_client::kubeconfig::{self, shared};
 use kontiki_io::files;
 
 use crate::clusters;
 use crate::layout::Layout;
-use crate::settings::Settings;
+use crate::settings::{Settings, loopback};
 use crate::sudo::Caller;
 
 /// Where the user finds the cluster.
@@ -83,6 +83,34 @@ pub fn added_context(layout: &Layout) -> Option<String> {
         None => is_in(&clusters::home(), &layout.kubeconfig()),
     };
     is_added.unwrap_or(false).then_some(context)
+}
+
+/// The user's current context, if `kontiki status` would show another cluster than this one. Under
+/// sudo, that is the caller's context.
+pub fn other_current_context(layout: &Layout) -> Option<String> {
+    let (name, current) = match Caller::find() {
+        Some(caller) => caller
+            .act(|| Ok(kubeconfig::current_kontiki_context(&caller.home)))
+            .ok()?,
+        None => kubeconfig::current_kontiki_context(&clusters::home()),
+    }?;
+    // Stopped clusters may have the same port, and a restored copy has the same authority.
+    let is_same = || {
+        let settings: Settings = kontiki_config::load(&layout.settings()).ok()?;
+        let own = kubeconfig::read(&layout.kubeconfig()).ok()?;
+        let mut ports = settings
+            .server_ports
+            .iter()
+            .map(|(api, _)| *api)
+            .chain([settings.port]);
+        let has_port = ports.any(|port| loopback(port).to_string() == current.endpoint());
+        let has_authority =
+            kontiki_pki::each_pem(&own.ca_pem).any(|it| current.ca_pem.contains(it.trim()));
+        Some(has_port && has_authority)
+    };
+    // Of a cluster whose files are damaged, only the name of the context is known.
+    let is_same = is_same().unwrap_or_else(|| clusters::context(layout).as_ref() == Some(&name));
+    (!is_same).then_some(name)
 }
 
 /// Undoes [`deliver`].

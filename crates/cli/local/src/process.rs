@@ -13,6 +13,7 @@ use kontiki_io::files;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use tokio::signal::unix::SignalKind;
 
 use super::layout::Layout;
 
@@ -21,6 +22,9 @@ const PROGRAM: &str = "kontiki";
 
 /// Environment variable that tells a server or agent to leave its parent's session.
 pub const DETACHED: &str = "KONTIKI_DETACHED";
+/// Environment variable for `--now` of a cleanup. A binary of an older version ignores it, whereas
+/// it would refuse the flag.
+pub const KILL_PODS: &str = "KONTIKI_KILL_PODS";
 /// The time that a process has to shut down before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -201,15 +205,35 @@ impl Process {
         text.lines().last().unwrap_or("no log output").to_owned()
     }
 
+    /// Sends a signal, unless the process has ended.
+    fn signal(&self, pid: Pid, signal: Signal) -> Result<()> {
+        if kill(pid, signal) == Err(Errno::EPERM) {
+            let name = &self.name;
+            bail!(
+                "{name} (process {pid}) belongs to another user; run this as the user who started it"
+            );
+        }
+        Ok(())
+    }
+
+    /// Asks an agent to stop its pods, and waits until it has exited, which the pods' grace periods
+    /// bound. An agent that is still starting, or of an older version, exits at once.
+    pub async fn halt(&self) -> Result<()> {
+        if let Some(pid) = self.pid() {
+            self.signal(pid, Signal::SIGUSR1)?;
+            // A process that was paused would never see the signal.
+            self.signal(pid, Signal::SIGCONT)?;
+            while !self.wait_for_exit(STOP_TIMEOUT).await {}
+        }
+        let _ = fs::remove_file(&self.pid_file);
+        Ok(())
+    }
+
     /// Sends SIGTERM, and SIGKILL if the process is still running after `STOP_TIMEOUT`.
     pub async fn stop(&self) -> Result<()> {
         let name = &self.name;
         if let Some(pid) = self.pid() {
-            if kill(pid, Signal::SIGTERM) == Err(Errno::EPERM) {
-                bail!(
-                    "{name} (process {pid}) belongs to another user; run this as the user who started it"
-                );
-            }
+            self.signal(pid, Signal::SIGTERM)?;
             if !self.wait_for_exit(STOP_TIMEOUT).await {
                 let _ = kill(pid, Signal::SIGKILL);
                 if !self.wait_for_exit(STOP_TIMEOUT).await {
@@ -232,6 +256,14 @@ impl Process {
         }
         true
     }
+}
+
+/// Resolves on the signal of [`Process::halt`]. From this call on, it no longer ends the process.
+pub fn halt_signal() -> Result<impl Future<Output = ()> + Send + 'static> {
+    let mut signal = tokio::signal::unix::signal(SignalKind::user_defined1())?;
+    Ok(async move {
+        signal.recv().await;
+    })
 }
 
 /// Device and inode of `/proc/PROCESS/NAME`.

@@ -42,6 +42,7 @@ mod testing;
 mod volumes;
 
 use std::path::Path;
+use std::pin::pin;
 use std::sync::Arc;
 
 pub use config::{
@@ -54,6 +55,7 @@ pub use ingress::{CertificateFiles, IngressConfig};
 use kontiki_base::clock::SystemClock;
 use kontiki_base::random::SystemRandom;
 use kontiki_base::task::{TaskKind, spawn};
+pub use pods::Grace;
 pub use session::assignments::{AssignmentUpdate, Assignments, OutOfSequence};
 pub use session::outbox::Outbox;
 use tokio::sync::{Notify, watch};
@@ -68,15 +70,22 @@ pub struct Agent;
 impl Agent {
     /// Runs until `shutdown` becomes true. Containers keep running afterwards.
     pub async fn run(config: AgentConfig, shutdown: watch::Receiver<bool>) -> Result<(), Error> {
-        let cluster_id = match read_cluster_id(&config)? {
-            Some(cluster_id) => cluster_id,
-            None => match discover_cluster_id(&config, shutdown.clone()).await? {
-                Some(cluster_id) => {
-                    write_cluster_id(&config, &cluster_id)?;
-                    cluster_id
-                }
-                None => return Ok(()),
-            },
+        Self::run_with_halt(config, shutdown, std::future::pending()).await
+    }
+
+    /// Like `run`, but when `halt` completes, it stops all containers gracefully and returns.
+    pub async fn run_with_halt(
+        config: AgentConfig,
+        shutdown: watch::Receiver<bool>,
+        halt: impl Future<Output = ()>,
+    ) -> Result<(), Error> {
+        let mut halt = pin!(halt);
+        let cluster_id = tokio::select! {
+            found = find_cluster_id(&config, shutdown.clone()) => found?,
+            () = &mut halt => None,
+        };
+        let Some(cluster_id) = cluster_id else {
+            return Ok(());
         };
         let node = node_info(
             &config,
@@ -129,9 +138,16 @@ impl Agent {
             config.shutdown_grace_s,
         );
         let sessions = session::run(&config, agent.session_deps(), &pods, network_changed);
+        let halted = async {
+            halt.await;
+            tracing::info!("the node is being stopped; stopping its pods");
+            pods.halt().await;
+        };
         tokio::select! {
-                ended = sessions => ended?,
-                () = exit => {}
+            ended = sessions => ended?,
+            () = exit => {}
+            // The proxy has no backends left on this node, and is not waited for.
+            () = halted => ingress.abort(),
         }
         // Let the proxy finish its requests. This cannot be an error: a panic would have ended the process.
         drop(ingress.await);
@@ -139,7 +155,7 @@ impl Agent {
     }
 
     /// Removes all containers, network interfaces, firewall rules and directories of this node.
-    pub async fn cleanup(config: &AgentConfig) -> Result<(), Error> {
+    pub async fn cleanup(config: &AgentConfig, grace: Grace) -> Result<(), Error> {
         let Some(cluster_id) = read_cluster_id(config)? else {
             return Ok(());
         };
@@ -156,7 +172,7 @@ impl Agent {
         )
         .await?;
         let agent = Components::from_config(config, node);
-        let engine = pods::remove_everything(&agent.workers).await;
+        let engine = pods::remove_everything(&agent.workers, grace).await;
         // Clean up the network even if the engine does not answer.
         let network = agent.network.pod_network.cleanup().await;
         engine.map_err(|error| Error::Cleanup(error.to_string()))?;
@@ -191,6 +207,21 @@ fn watch_host(
         tasks.push(AbortOnDrop(spawn(TaskKind::Network, probes)));
     }
     tasks
+}
+
+/// The stored id of the cluster, or else that of a server. `None` if the agent is stopped first.
+async fn find_cluster_id(
+    config: &AgentConfig,
+    shutdown: watch::Receiver<bool>,
+) -> Result<Option<String>, Error> {
+    if let Some(stored) = read_cluster_id(config)? {
+        return Ok(Some(stored));
+    }
+    let discovered = discover_cluster_id(config, shutdown).await?;
+    if let Some(cluster_id) = &discovered {
+        write_cluster_id(config, cluster_id)?;
+    }
+    Ok(discovered)
 }
 
 /// Asks a server for the id of its cluster. Returns `None` if the agent is stopped first.

@@ -3,12 +3,14 @@
 
 pub(crate) mod admission;
 pub(crate) mod eviction;
+mod halt;
 pub(crate) mod shutdown;
 pub(crate) mod static_pods;
 pub(crate) mod worker;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -41,6 +43,15 @@ const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 pub struct PodManager {
     deps: Arc<WorkerDeps>,
     workers: Mutex<BTreeMap<String, WorkerHandle>>,
+    /// The node is being stopped, so assignments are left to the next agent.
+    is_halting: AtomicBool,
+}
+
+/// Whether containers that still run get their stop signal and grace period before their removal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Grace {
+    Honour,
+    Skip,
 }
 
 struct WorkerHandle {
@@ -74,13 +85,14 @@ impl PodManager {
         Arc::new(Self {
             deps,
             workers: Mutex::default(),
+            is_halting: AtomicBool::new(false),
         })
     }
 
     /// Starts, updates and stops workers after an assignment.
     pub fn assigned(&self, changed: ChangedResources) {
         let mut workers = self.workers.lock();
-        if changed.pods {
+        if changed.pods && !self.is_halting.load(Ordering::Acquire) {
             let desired = self.deps.cache.desired_pods();
             for (uid, entry) in workers.iter_mut() {
                 if !desired.contains_key(uid) {
@@ -408,8 +420,12 @@ fn pod_from_labels(uid: &str, container_labels: &BTreeMap<String, String>) -> Po
 
 /// Removes all containers and pod directories of a node. Checkpoints stay with the data directory, so that nothing runs twice if
 /// the node starts again.
-pub async fn remove_everything(deps: &WorkerDeps) -> Result<(), RuntimeError> {
+pub async fn remove_everything(deps: &WorkerDeps, grace: Grace) -> Result<(), RuntimeError> {
+    // Recorded first, so that a job that exits with 0 on its stop signal does not count as completed.
     teardown::record_all(deps).await?;
+    if grace == Grace::Honour {
+        halt::stop_remaining(deps).await?;
+    }
     for container in deps.runtime.list(deps.node.label_selector()).await? {
         deps.runtime.remove(&container.id).await?;
         deps.log_links.remove(&container.id, &container.labels);

@@ -11,13 +11,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
-use kontiki_agent::{Agent, AgentConfig as Node, Capacity, NetworkConfig, Threshold, Thresholds};
+use kontiki_agent::{
+    Agent, AgentConfig as Node, Capacity, Grace, NetworkConfig, Threshold, Thresholds,
+};
 use kontiki_apimachinery::quantity::{cpu_milli, memory_bytes};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_client::kubeconfig::KubeconfigArgs;
 use kontiki_config::AgentConfig;
 use kontiki_join::renewal::{self, CertificateFiles};
 use kontiki_local::docker;
+use kontiki_local::process::{KILL_PODS, halt_signal};
 use kontiki_network::handover;
 use kontiki_network::linux::cni::Cni;
 use kontiki_runtime::images::{OLD_PAUSE_IMAGES, PAUSE_IMAGE};
@@ -89,11 +92,14 @@ pub struct Args {
     /// With --cleanup: also remove the pause image
     #[arg(long, requires = "cleanup")]
     purge: bool,
+    /// With --cleanup: kill running containers, without their grace periods
+    #[arg(long, env = KILL_PODS, hide_env = true)]
+    now: bool,
     #[command(flatten, next_help_heading = "With --hollow, as an administrator")]
     kubeconfig: KubeconfigArgs,
 }
 
-/// Runs until SIGTERM. Containers keep running.
+/// Runs until SIGTERM, after which containers keep running, or SIGUSR1, which stops them first.
 pub async fn run(args: Args) -> Result<()> {
     daemon::init()?;
     if args.hollow.is_none() {
@@ -105,6 +111,10 @@ pub async fn run(args: Args) -> Result<()> {
         .await?;
     }
     let (cleanup, purge) = (args.cleanup, args.purge);
+    if args.now && !cleanup {
+        bail!("--now needs --cleanup");
+    }
+    let grace = if args.now { Grace::Skip } else { Grace::Honour };
     let kubeconfig = args.kubeconfig.clone();
     let mut config = merge(args)?;
     preflight::agent(&config, cleanup).start("kontiki-agent")?;
@@ -118,7 +128,7 @@ pub async fn run(args: Args) -> Result<()> {
         // Nothing is pulled, so the plugins may be uninstalled already.
         config.image_credential_provider_config = None;
         config.image_credential_provider_bin_dir = None;
-        return clean_up(&node(&config)?, purge)
+        return clean_up(&node(&config)?, grace, purge)
             .await
             .context("failed to clean up this node");
     }
@@ -160,7 +170,7 @@ async fn serve(config: &AgentConfig, node: Node) -> Result<()> {
         handover::is_serving,
     );
     let upgrade_task = spawn(TaskKind::Housekeeping, upgrades);
-    let result = Agent::run(node, shutdown_flag()?).await;
+    let result = Agent::run_with_halt(node, shutdown_flag()?, halt_signal()?).await;
     upgrade_task.abort();
     renewal_task.abort();
     result.context("the agent failed")
@@ -185,8 +195,8 @@ pub fn check_root() -> Result<()> {
     Ok(())
 }
 
-async fn clean_up(node: &Node, purge: bool) -> Result<()> {
-    Agent::cleanup(node).await?;
+async fn clean_up(node: &Node, grace: Grace, purge: bool) -> Result<()> {
+    Agent::cleanup(node, grace).await?;
     if purge {
         for image in OLD_PAUSE_IMAGES.iter().chain([&PAUSE_IMAGE]) {
             node.runtime.remove_image(image).await?;

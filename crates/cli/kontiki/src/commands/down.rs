@@ -1,16 +1,17 @@
 //! `kontiki down`: stops the local cluster, and deletes it with `--purge`.
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+mod stop;
+
+use std::path::PathBuf;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
-use kontiki_io::output::Progress;
-use kontiki_local::containers::Containers;
+use kontiki_io::output;
 use kontiki_local::layout::Layout;
-use kontiki_local::process::{Process, RELAY};
 use kontiki_local::settings::Settings;
-use kontiki_local::{clusters, docker, kubeconfigs};
+use kontiki_local::{clusters, kubeconfigs};
 
+pub use self::stop::{Cleanup, DEFAULT_TIMEOUT_S, remove_containers, stop, stop_all};
 use super::local::{ClusterArgs, check_owner};
 
 #[derive(Debug, clap::Args)]
@@ -20,6 +21,12 @@ pub struct Args {
     /// Also delete all data and keys, and the images of the nodes themselves
     #[arg(long)]
     purge: bool,
+    /// Kill the pods, without hooks and grace periods; Ctrl-C does the same
+    #[arg(long, conflicts_with = "timeout")]
+    now: bool,
+    /// Seconds after which pods are killed even if their grace periods are longer
+    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_TIMEOUT_S)]
+    timeout: u64,
 }
 
 impl Args {
@@ -41,7 +48,11 @@ pub async fn run(args: Args) -> Result<()> {
     // An interrupted start or purge may have left keys and other files, but no settings.
     let has_cluster_files = has_cluster || layout.has_cluster_files();
     if has_cluster || (has_cluster_files && layout.run().exists()) {
-        stop(&layout, args.purge).await?;
+        check_choice(&args, &layout)?;
+        let verb = if args.purge { "Deleting" } else { "Stopping" };
+        println!("{verb} {}.", clusters::describe(&layout));
+        let timeout = Duration::from_secs(if args.now { 0 } else { args.timeout });
+        stop(&layout, args.purge, timeout).await?;
     } else if !(has_cluster_files && args.purge) {
         println!("no cluster in {}", layout.dir().display());
         if kubeconfigs::was_started_with_sudo(&layout) {
@@ -65,6 +76,43 @@ pub async fn run(args: Args) -> Result<()> {
             clusters::flag(&layout)
         );
     }
+    Ok(())
+}
+
+/// Without a flag, the command acts on the default cluster, while `kontiki status` and kubectl
+/// follow the current context. If these differ, a purge is refused. A stop can be undone.
+fn check_choice(args: &Args, layout: &Layout) -> Result<()> {
+    if args.cluster.name.is_some() || args.cluster.data_dir.is_some() {
+        return Ok(());
+    }
+    let Some(context) = kubeconfigs::other_current_context(layout) else {
+        return Ok(());
+    };
+    let command = if args.purge { "delete" } else { "stop" };
+    let mut named = clusters::all().into_iter();
+    let current = named.find(|it| {
+        clusters::context(it).as_ref() == Some(&context)
+            && kubeconfigs::other_current_context(it).is_none()
+    });
+    let for_current = match current {
+        Some(it) => format!(
+            "`kontiki {command}{}` for the current one",
+            clusters::flag(&it)
+        ),
+        None => "--data-dir for a local cluster elsewhere".to_owned(),
+    };
+    let difference = format!(
+        "the current context {context:?} is not {}",
+        clusters::describe(layout)
+    );
+    if args.purge {
+        bail!(
+            "{difference}, so nothing was deleted; use `kontiki delete --name default` for that cluster, or {for_current}"
+        );
+    }
+    output::warn(&format!(
+        "{difference}, which this command stops; use {for_current}"
+    ));
     Ok(())
 }
 
@@ -101,97 +149,6 @@ fn remove(layout: &Layout) -> Result<()> {
     Ok(())
 }
 
-/// Stops the agents, removes their containers and networks, and then stops the replicas.
-pub async fn stop(layout: &Layout, purge: bool) -> Result<()> {
-    Process::adopt_orphans(layout)?;
-    let mut progress = Progress::default();
-    progress.begin("agents");
-    let n_agents = stop_all(layout, Process::is_node).await?;
-    progress.end(&format!("{n_agents} stopped"));
-    progress.begin("containers");
-    // Without a container engine, containers remain, but the control plane is stopped anyway.
-    let cleaned = remove_containers(layout, purge).await;
-    let outcome = cleaned.as_ref().map_or("some remain", |()| "removed");
-    progress.end(outcome);
-    progress.begin("control plane");
-    let n_servers = stop_all(layout, |_| true).await?;
-    progress.end(&format!("{n_servers} replicas stopped"));
-    cleaned.with_context(|| {
-        let flag = clusters::flag(layout);
-        format!("some containers or networks remain; fix the following and run `kontiki down{flag}` again")
-    })
-}
-
-/// Stops the processes that `is_chosen` accepts, and returns their number.
-pub async fn stop_all(layout: &Layout, is_chosen: impl Fn(&Process) -> bool) -> Result<usize> {
-    let mut processes = Process::all(layout);
-    processes.retain(is_chosen);
-    for process in &processes {
-        process.stop().await?;
-    }
-    Ok(processes.len())
-}
-
-/// Removes the pods and networks of the nodes, whose agents must have stopped, and the nodes' own containers.
-pub async fn remove_containers(layout: &Layout, purge: bool) -> Result<()> {
-    let settings: Option<Settings> = kontiki_config::load(&layout.settings()).ok();
-    let containers = settings.as_ref().and_then(Containers::of);
-    let Some(containers) = containers else {
-        return clean_nodes(layout, &["agent"], purge);
-    };
-    Process::new(layout, RELAY).stop().await?;
-    docker::check(containers.docker_host()).await?;
-    if containers.has_data().await? {
-        clean_nodes(layout, &["local", "node"], purge)?;
-    }
-    containers.remove(purge).await
-}
-
-/// Runs `SUBCOMMAND --cleanup` for every node, even if it fails for some.
-fn clean_nodes(layout: &Layout, subcommand: &[&str], purge: bool) -> Result<()> {
-    let mut configs: Vec<PathBuf> = std::fs::read_dir(layout.configs())
-        .into_iter()
-        .flatten()
-        .flatten()
-        .map(|entry| entry.path())
-        .filter(|path| {
-            let name = path.file_name().unwrap_or_default().to_string_lossy();
-            name.starts_with("node-") && name.ends_with(".toml")
-        })
-        .collect();
-    configs.sort();
-    let cleaned = configs
-        .iter()
-        .map(|config| clean_node(config, subcommand, purge));
-    let failures: Vec<String> = cleaned
-        .filter_map(|cleaned| Some(format!("{:#}", cleaned.err()?)))
-        .collect();
-    if !failures.is_empty() {
-        bail!("{}", failures.join("; "));
-    }
-    Ok(())
-}
-
-fn clean_node(config: &Path, subcommand: &[&str], purge: bool) -> Result<()> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command
-        .args(subcommand)
-        .args(["--cleanup", "--config"])
-        .arg(config);
-    if purge {
-        command.arg("--purge");
-    }
-    let output = command.output()?;
-    if !output.status.success() {
-        let text = String::from_utf8_lossy(&output.stderr);
-        // The error is the last line, after the log.
-        let reason = text.trim_end().lines().last().unwrap_or("no error message");
-        let reason = reason.trim_start_matches("kontiki: ");
-        bail!("{}: {reason}", config.display());
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -208,6 +165,8 @@ mod tests {
                 data_dir: Some(dir.path().to_owned()),
             },
             purge: true,
+            now: false,
+            timeout: DEFAULT_TIMEOUT_S,
         };
         run(args()).await.unwrap();
         assert!(other.exists());

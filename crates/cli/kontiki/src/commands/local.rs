@@ -11,7 +11,7 @@ use kontiki_local::clusters;
 use kontiki_local::containers::inside::{self, Placement};
 use kontiki_local::containers::{Containers, NodeTask};
 use kontiki_local::layout::Layout;
-use kontiki_local::process::Process;
+use kontiki_local::process::{KILL_PODS, Process};
 use kontiki_server::process::shutdown_signal;
 use kontiki_server::{IDENTITY, Identity};
 
@@ -75,6 +75,8 @@ pub enum Helper {
         cleanup: bool,
         #[arg(long, requires = "cleanup")]
         purge: bool,
+        #[arg(long, env = KILL_PODS)]
+        now: bool,
     },
     /// On this machine: connect it with the nodes' network
     Relay {
@@ -103,11 +105,12 @@ pub fn run(helper: Helper) -> Result<()> {
             config,
             cleanup,
             purge,
+            now,
         } => {
-            let task = match (cleanup, purge) {
-                (false, _) => NodeTask::Run,
-                (true, false) => NodeTask::Cleanup,
-                (true, true) => NodeTask::Purge,
+            let task = if cleanup {
+                NodeTask::Cleanup { purge, now }
+            } else {
+                NodeTask::Run
             };
             block_on(node(&config, task))
         }

@@ -6,6 +6,7 @@ mod start;
 
 use std::net::SocketAddr;
 use std::pin::pin;
+use std::time::Duration;
 
 use anyhow::{Result, anyhow, bail};
 use kontiki_io::output::Progress;
@@ -19,6 +20,7 @@ use kontiki_server::process::shutdown_signal;
 use self::containers::ContainerArgs;
 use self::host::HostArgs;
 use self::start::Start;
+use super::down;
 use super::local::{ClusterArgs, check_owner};
 use crate::preflight;
 
@@ -64,6 +66,8 @@ impl Args {
 
 /// The number of /24 networks in the cluster's /16.
 const MAX_NODES: i64 = 256;
+/// Wrappers such as `timeout` deliver one Ctrl-C twice, which must not count as a second one.
+const REPEATED_SIGNAL_DELAY: Duration = Duration::from_millis(100);
 const DEFAULT_PORT: u16 = 6443;
 /// The highest port that leaves room for the ports of seven replicas.
 const MAX_PORT: i64 = 65_400;
@@ -155,8 +159,9 @@ pub async fn run(args: Args) -> Result<()> {
             "\nPress Ctrl-C to stop the cluster (or start it with --detach to leave it running)."
         );
         end.await;
-        println!();
-        super::down::stop(&layout, false).await?;
+        tokio::time::sleep(REPEATED_SIGNAL_DELAY).await;
+        println!("\nStopping {}.", clusters::describe(&layout));
+        down::stop(&layout, false, Duration::from_secs(down::DEFAULT_TIMEOUT_S)).await?;
     }
     Ok(())
 }

@@ -17,6 +17,7 @@ use serde_json::json;
 use super::inside::{self, Placement};
 use super::{Containers, image};
 use crate::docker;
+use crate::process::halt_signal;
 
 /// The volume in a container.
 const DATA: &str = "/data";
@@ -26,10 +27,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(12);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeTask {
     Run,
-    /// `kontiki agent --cleanup`.
-    Cleanup,
-    /// `kontiki agent --cleanup --purge`.
-    Purge,
+    /// `kontiki agent --cleanup`, with these flags.
+    Cleanup {
+        purge: bool,
+        now: bool,
+    },
 }
 
 impl Containers {
@@ -72,8 +74,13 @@ impl Containers {
             folders: folders.iter().map(|it| it.target.clone().into()).collect(),
             flags: match task {
                 NodeTask::Run => Vec::new(),
-                NodeTask::Cleanup => vec!["--cleanup".into()],
-                NodeTask::Purge => vec!["--cleanup".into(), "--purge".into()],
+                NodeTask::Cleanup { purge, now } => {
+                    [("--cleanup", true), ("--purge", purge), ("--now", now)]
+                        .into_iter()
+                        .filter(|(_, is_set)| *is_set)
+                        .map(|(flag, _)| flag.to_owned())
+                        .collect()
+                }
             },
         };
         let arguments = ["agent", &serde_json::to_string(&placement)?];
@@ -115,8 +122,15 @@ impl Containers {
             }
             self.engine.wait(name).await
         });
+        let halt = halt_signal()?;
+        let forward_halt = async {
+            halt.await;
+            self.engine.kill(name, "SIGUSR1").await?;
+            std::future::pending().await
+        };
         tokio::select! {
             code = &mut ended => return code.context("lost the node's container"),
+            failed = forward_halt => return failed,
             () = stop => {}
         }
         self.engine.kill(name, "SIGTERM").await?;

@@ -95,6 +95,10 @@ pub struct Worker {
     /// The pod with its desired resources, while the node has no room for the resize.
     desired: Option<Arc<Pod>>,
     removed: bool,
+    /// The node is being stopped.
+    is_halting: bool,
+    /// The ids of the containers that were stopped for that reason.
+    interrupted: BTreeSet<String>,
     containers: PodContainers,
     record: record::Record,
     state: WorkerState,
@@ -141,6 +145,8 @@ impl Worker {
             deps,
             mailbox,
             removed: false,
+            is_halting: false,
+            interrupted: BTreeSet::new(),
             containers: PodContainers::default(),
             record: record::Record::default(),
             created_ms: 0,
@@ -227,6 +233,9 @@ impl Worker {
     async fn reconcile(&mut self, relist: bool) -> Result<Option<Duration>, RuntimeError> {
         self.follow_host_address();
         self.refresh(relist).await?;
+        if self.is_halting {
+            return self.halt_pod().await;
+        }
         if self.is_terminating() {
             return self.terminate_pod().await;
         }
@@ -327,6 +336,7 @@ impl Worker {
             self.update_pod(pod);
         }
         self.removed |= inbox.removed;
+        self.is_halting |= inbox.halt;
         let has_result = self.state.failed.is_some() || self.state.is_terminal;
         if let Some(eviction) = inbox.eviction.filter(|_| !has_result) {
             self.state.failed = Some((eviction.reason.to_owned(), eviction.message));

@@ -10,6 +10,7 @@ use kontiki_client::config::ClientConfig;
 use kontiki_client::json::{items, text};
 use kontiki_config::{AgentConfig, PKI};
 use kontiki_io::output::Progress;
+use kontiki_local::process::KILL_PODS;
 use kontiki_pki::Subject;
 use serde_json::{Value, json};
 use tokio::process::Command;
@@ -150,8 +151,8 @@ impl Node {
 
     async fn clean_up(&self, machine: &Machine, left: &mut Vec<String>) -> Result<()> {
         // Removing the pause image fails while another cluster on this machine uses it.
-        if let Err(error) = self.run_cleanup(machine, &["--purge"]).await {
-            self.run_cleanup(machine, &[]).await?;
+        if let Err(error) = self.run_cleanup(machine, &["--purge"], false).await {
+            self.run_cleanup(machine, &[], true).await?;
             left.push(format!(
                 "remove Docker's pause image if nothing uses it ({error:#})"
             ));
@@ -159,7 +160,7 @@ impl Node {
         Ok(())
     }
 
-    async fn run_cleanup(&self, machine: &Machine, flags: &[&str]) -> Result<()> {
+    async fn run_cleanup(&self, machine: &Machine, flags: &[&str], kills: bool) -> Result<()> {
         let mut command = Command::new(std::env::current_exe()?);
         command
             .args(["agent", "--cleanup", "--hollow=0"])
@@ -170,6 +171,7 @@ impl Node {
         if config.exists() {
             command.arg("--config").arg(config);
         }
+        command.env(KILL_PODS, kills.to_string());
         command.stdin(Stdio::null()).kill_on_drop(true);
         let output = tokio::time::timeout(CLEANUP_TIMEOUT, command.output()).await;
         let output = output.context("`kontiki agent --cleanup` did not finish")??;

@@ -112,7 +112,7 @@ impl Start<'_> {
                 // After a restart of the engine or the machine, what is left of the nodes belongs to a network that has gone.
                 if containers.has_containers().await? {
                     down::stop_all(layout, Process::is_node).await?;
-                    down::remove_containers(layout, false).await?;
+                    down::remove_containers(layout, down::Cleanup::default()).await?;
                 }
                 containers.start_network(&image).await?
             }

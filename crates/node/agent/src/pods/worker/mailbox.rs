@@ -29,6 +29,8 @@ pub struct Inbox {
     /// The pod is not assigned any more.
     pub removed: bool,
     pub eviction: Option<Eviction>,
+    /// The node is being stopped.
+    pub halt: bool,
     /// The ids of containers with new engine events.
     pub touched: BTreeSet<String>,
     /// Events may have been lost, so all containers have to be listed.
@@ -63,6 +65,10 @@ impl Mailbox {
 
     pub fn evict(&self, eviction: Eviction) {
         self.change(|inbox| inbox.eviction = Some(eviction));
+    }
+
+    pub fn halt(&self) {
+        self.change(|inbox| inbox.halt = true);
     }
 
     pub fn touched(&self, container_id: String) {
@@ -115,7 +121,7 @@ impl Mailbox {
         self.notify.notified().await;
     }
 
-    /// Waits until the pod is deleted, removed or evicted, without consuming any message.
+    /// Waits until the pod is deleted, removed, evicted or halted, without consuming any message.
     pub async fn wait_for_end(&self) {
         while !self.is_ending() {
             self.notify_end.notified().await;
@@ -125,7 +131,10 @@ impl Mailbox {
     fn is_ending(&self) -> bool {
         let inbox = self.inbox.lock();
         let deleted = |pod: &Arc<Pod>| pod.metadata.deletion_timestamp.is_some();
-        inbox.removed || inbox.eviction.is_some() || inbox.pod.as_ref().is_some_and(deleted)
+        inbox.removed
+            || inbox.halt
+            || inbox.eviction.is_some()
+            || inbox.pod.as_ref().is_some_and(deleted)
     }
 }
 

@@ -139,7 +139,7 @@ impl Worker {
     /// Whether a container is still wanted as it was when its start was planned.
     fn should_start(&self, spec: &Spec) -> bool {
         let is_changed = |current: &Spec| current.image != spec.image;
-        let is_over = self.is_terminating() || self.state.failed.is_some();
+        let is_over = self.is_terminating() || self.is_halting || self.state.failed.is_some();
         !is_over && !self.pod.container(&spec.name).is_some_and(is_changed)
     }
 

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container as Spec, LifecycleHandler, Pod};
+use kontiki_apimachinery::pod::restart::should_restart;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_runtime::Error as RuntimeError;
 use tokio::sync::watch;
@@ -95,7 +96,9 @@ impl Worker {
         let Some(idx) = init_idx(name) else {
             return true;
         };
-        let ends = self.is_terminating() || is_finished(&self.pod, &self.containers, &self.state);
+        let ends = self.is_terminating()
+            || self.is_halting
+            || is_finished(&self.pod, &self.containers, &self.state);
         let mut others = self.containers.running().map(|found| found.container());
         !ends
             || !others.any(|other| {
@@ -116,8 +119,8 @@ impl Worker {
         }
     }
 
-    /// Reconciles a pod that is deleted or no longer assigned. Returns `None` once nothing is left of it.
-    pub(super) async fn terminate_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
+    /// Starts to stop all running containers, and returns their ids.
+    fn stop_running(&mut self) -> Vec<String> {
         let grace_s = self.pod.grace_seconds();
         let running: Vec<(String, String)> = self
             .containers
@@ -127,6 +130,34 @@ impl Worker {
         for (id, name) in &running {
             self.stop_container(id, grace_s, &format!("Stopping container {name}"));
         }
+        running.into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Stops the containers of a pod that the next agent will continue. Returns `None` once none
+    /// runs. The pod's status and checkpoint stay as they are; the cleanup records the exit codes.
+    pub(super) async fn halt_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
+        let running = self.stop_running();
+        self.interrupted.extend(running.iter().cloned());
+        let policy = self.pod.restart_policy();
+        for found in self
+            .interrupted
+            .iter()
+            .filter_map(|id| self.containers.get(id))
+        {
+            let spec = self.pod.container(found.container());
+            let would_complete = found.exit_code() == Some(0)
+                && spec.is_some_and(|spec| !should_restart(spec, policy, 0));
+            // An interrupted job has not done its work. Without the container, its result is unknown.
+            if would_complete {
+                self.deps.runtime.remove(&found.id).await?;
+            }
+        }
+        Ok((!running.is_empty()).then_some(super::RESYNC_PERIOD))
+    }
+
+    /// Reconciles a pod that is deleted or no longer assigned. Returns `None` once nothing is left of it.
+    pub(super) async fn terminate_pod(&mut self) -> Result<Option<Duration>, RuntimeError> {
+        let running = self.stop_running();
         self.waiting.clear();
         self.report_state().await?;
         if !running.is_empty() {

@@ -19,6 +19,7 @@ use crate::components::Components;
 use crate::testing::{self, EPOCH_MS, TempDir};
 
 mod clock;
+mod halting;
 mod host_address;
 mod images;
 mod meddling;

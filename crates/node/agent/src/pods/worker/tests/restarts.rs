@@ -5,10 +5,10 @@ use kontiki_runtime::labels;
 
 use super::*;
 use crate::cache::ChangedResources;
-use crate::pods::{PodManager, remove_everything};
+use crate::pods::{Grace, PodManager, remove_everything};
 
 /// A pod on a node that writes checkpoints, one second after its start.
-async fn with_files(spec: Value) -> (Rig, TempDir) {
+pub(super) async fn with_files(spec: Value) -> (Rig, TempDir) {
     let dir = TempDir::new();
     let mut rig = Rig::over(spec, Some(dir.clone())).await;
     rig.advance(SECOND).await;
@@ -21,7 +21,7 @@ fn lose_all_containers(rig: &Rig) {
 }
 
 /// Assigns exactly these pods.
-fn assign(rig: &Rig, pods: &PodManager, assigned: &[&Value]) {
+pub(super) fn assign(rig: &Rig, pods: &PodManager, assigned: &[&Value]) {
     let change = |pod: &&Value| {
         let text = |field: &str| pod["metadata"][field].as_str().unwrap();
         testing::change(resources::PODS, "default", text("name"), text("uid"), pod)
@@ -87,7 +87,9 @@ async fn removing_all_containers_records_the_latest_exits() {
     let (mut rig, _dir) = with_files(pod_of("OnFailure", &[], &["main"])).await;
     rig.stop_agent(true);
     rig.fake.finish("kontiki_main", 0);
-    remove_everything(&rig.agent.workers).await.unwrap();
+    remove_everything(&rig.agent.workers, Grace::Honour)
+        .await
+        .unwrap();
     rig.start_agent().await;
     assert_eq!(rig.phase(), "Succeeded");
     assert_eq!(rig.count("start kontiki_main"), 1);

@@ -1,0 +1,80 @@
+//! Stops the containers of all pods when the node is stopped on purpose, as by `kontiki down`.
+//!
+//! Unlike an eviction, this fails no pod: the next agent continues each one by its restart policy.
+//! The running agent does it with hooks, in the order of sidecars, and while it still serves DNS.
+//! The cleanup that follows gives any container that is left its stop signal and grace period.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kontiki_runtime::{Error as RuntimeError, Runtime, labels};
+use tokio::time::{sleep, timeout};
+
+use super::worker::WorkerDeps;
+use super::worker::pod_containers::ContainerExt as _;
+use super::{PodManager, pod_from_labels};
+use crate::pod::{PodExt as _, has_critical_priority};
+
+const POLL: Duration = Duration::from_millis(100);
+/// How long the engine gets to kill a container after its grace period.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl PodManager {
+    /// Stops all containers, those of critical pods last, and starts no further ones.
+    pub async fn halt(&self) {
+        self.is_halting.store(true, Ordering::Release);
+        for is_critical in [false, true] {
+            let (mut uids, mut grace_s) = (Vec::new(), 0);
+            for (uid, entry) in self.workers.lock().iter() {
+                if has_critical_priority(&entry.pod) == is_critical {
+                    entry.mailbox.halt();
+                    uids.push(uid.clone());
+                    grace_s = entry.pod.grace_seconds().max(grace_s);
+                }
+            }
+            let stopping = async {
+                while self.running_uids().iter().any(|uid| uids.contains(uid)) {
+                    sleep(POLL).await;
+                }
+            };
+            let limit = Duration::from_secs(grace_s).saturating_add(KILL_TIMEOUT);
+            if timeout(limit, stopping).await.is_err() {
+                tracing::warn!("some pods have not stopped within their grace periods");
+            }
+        }
+    }
+}
+
+/// Sends each running container its stop signal, and waits for it until its grace period is over.
+/// Only the labels of a container are known here, so no hooks run.
+pub(super) async fn stop_remaining(deps: &WorkerDeps) -> Result<(), RuntimeError> {
+    let listed = deps.runtime.list(deps.node.label_selector()).await?;
+    let running = listed.iter().filter(|it| it.running);
+    let stopping = running.map(|it| async {
+        if let Err(error) = stop(&deps.runtime, &it.id).await {
+            tracing::warn!(%error, container = it.id, "failed to stop a container gracefully");
+        }
+    });
+    join_all(stopping).await;
+    Ok(())
+}
+
+async fn stop(runtime: &Arc<dyn Runtime>, id: &str) -> Result<(), RuntimeError> {
+    let container = runtime.inspect(id).await?;
+    let uid = container.labels.get(labels::POD_UID);
+    let Some(uid) = uid.filter(|_| !container.is_pause()) else {
+        return Ok(());
+    };
+    let grace = Duration::from_secs(pod_from_labels(uid, &container.labels).grace_seconds());
+    runtime.kill(id, &container.stop_signal).await?;
+    let exit = async {
+        while runtime.inspect(id).await?.state.is_running() {
+            sleep(POLL).await;
+        }
+        Ok(())
+    };
+    // The container's removal kills it if it still runs then.
+    timeout(grace, exit).await.unwrap_or(Ok(()))
+}
