@@ -13,15 +13,17 @@ fn position(rig: &Rig, call: &str) -> usize {
 
 #[tokio::test(start_paused = true)]
 async fn halted_pod_gets_its_hook_and_grace_period_and_runs_again() {
-    let mut spec = one_container(json!({"lifecycle": {"preStop": {"exec": {"command": ["x"]}}}}));
+    let mut spec = one_container(json!({"lifecycle": {"preStop": {"sleep": {"seconds": 10}}}}));
     spec["spec"]["terminationGracePeriodSeconds"] = 100.into();
     spec["spec"]["initContainers"] =
         json!([{"name": "beside", "image": "img:1", "restartPolicy": "Always"}]);
     let (mut rig, _dir) = with_files(spec).await;
     rig.fake.set_ignores_sigterm(true);
     rig.mailbox.halt();
-    rig.advance(99 * SECOND).await;
-    assert!(position(&rig, "exec") < position(&rig, "SIGTERM kontiki_main"));
+    rig.advance(9 * SECOND).await;
+    assert_eq!(rig.count("SIGTERM"), 0, "the hook still runs");
+    rig.advance(90 * SECOND).await;
+    assert_eq!(rig.count("SIGTERM kontiki_main"), 1);
     assert_eq!(
         rig.count("SIGKILL") + rig.count("SIGTERM kontiki_beside"),
         0
