@@ -16,6 +16,8 @@ use crate::task::stopped;
 
 /// The part of the grace period that is reserved for critical pods, but at most a third of it.
 const CRITICAL_S: u64 = 10;
+/// Longest wait for systemd's answer to whether the machine is shutting down.
+const SYSTEMCTL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(100);
 /// Longest wait after the grace period, for pods that have used all of it to be killed and for the last statuses to be committed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -68,7 +70,8 @@ async fn terminate(pods: &PodManager, grace_s: u64, critical: bool) {
 async fn is_system_stopping() -> bool {
     let output = Command::new("systemctl")
         .arg("is-system-running")
-        .output()
-        .await;
-    output.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping")
+        .kill_on_drop(true)
+        .output();
+    let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, output).await;
+    matches!(output, Ok(Ok(answer)) if answer.stdout.trim_ascii() == b"stopping")
 }

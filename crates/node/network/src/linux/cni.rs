@@ -220,11 +220,14 @@ impl Plugins {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed(format!("{kind}: {error}")))?;
-        if let Some(mut stdin) = child.stdin.take() {
-            // If the plugin does not read its input, its exit status reports the problem.
-            let _ = stdin.write_all(request.as_bytes()).await;
-        }
-        let output = tokio::time::timeout(TIMEOUT, child.wait_with_output()).await;
+        let finish = async move {
+            if let Some(mut stdin) = child.stdin.take() {
+                // If the plugin does not read its input, its exit status reports the problem.
+                let _ = stdin.write_all(request.as_bytes()).await;
+            }
+            child.wait_with_output().await
+        };
+        let output = tokio::time::timeout(TIMEOUT, finish).await;
         let output = output
             .map_err(|_| failed(format!("{kind} timed out")))?
             .map_err(failed)?;

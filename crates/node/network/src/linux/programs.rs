@@ -11,6 +11,8 @@ use crate::{Error, Result};
 
 /// How long `iptables` may wait for its lock, and `firewall-cmd` for its daemon.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a transaction may take. All rules of a large cluster take some seconds.
+const NFT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs one `nft` transaction.
 pub async fn nft(text: &str) -> Result<()> {
@@ -26,13 +28,17 @@ pub async fn nft(text: &str) -> Result<()> {
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| failed(format!("{error}; install the package nftables")))?;
-    if let Some(mut stdin) = child.stdin.take() {
-        let written = stdin.write_all(text.as_bytes()).await;
-        written.map_err(|error| failed(error.to_string()))?;
-    }
-    let output = child
-        .wait_with_output()
+    let stdin = child.stdin.take();
+    let write = async move {
+        if let Some(mut stdin) = stdin {
+            stdin.write_all(text.as_bytes()).await?;
+        }
+        std::io::Result::Ok(())
+    };
+    let finish = futures::future::try_join(write, child.wait_with_output());
+    let ((), output) = tokio::time::timeout(NFT_TIMEOUT, finish)
         .await
+        .map_err(|_| failed(format!("it did not finish within {NFT_TIMEOUT:?}")))?
         .map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         return Ok(());
