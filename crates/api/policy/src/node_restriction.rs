@@ -1,4 +1,12 @@
-//! The labels that a node may set on itself (upstream's `kubeletapis`). The others could attract pods that it must not run.
+//! What a node may write, whether through the API or through its session.
+//!
+//! It may set only some labels on itself (upstream's `kubeletapis`), because the others could
+//! attract pods that it must not run.
+
+/// The fields of a pod's status that a node must not change. They name ResourceClaims, and a node
+/// is sent the claims of its pods.
+pub const PROTECTED_POD_STATUS_FIELDS: [&str; 2] =
+    ["resourceClaimStatuses", "extendedResourceClaimStatus"];
 
 /// Labels in Kubernetes' own domains that describe the machine.
 const LABELS: &[&str] = &[

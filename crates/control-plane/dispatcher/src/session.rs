@@ -12,6 +12,7 @@
 mod assigner;
 pub(crate) mod body;
 pub(crate) mod machine;
+mod oversized;
 pub(crate) mod queue;
 pub(crate) mod responses;
 pub(crate) mod table;
@@ -163,7 +164,7 @@ impl Session {
         };
         replica.record_heartbeat(&node);
         let mut session = Self {
-            assigner: Assigner::new(Arc::clone(&replica), Arc::clone(&node), &hello),
+            assigner: Assigner::new(writer.clone(), &hello),
             period_ms: replica.heartbeat_period_ms(),
             replica,
             node,

@@ -16,6 +16,7 @@ use kontiki_base::status::{Reason, Status};
 use kontiki_proto::node::{PodStatusUpdate, StatusBatch};
 use kontiki_replication::Lane;
 use kontiki_state::{Op, OpResult};
+use serde_json::json;
 
 use crate::status::writer::{NodeWriter, backoff};
 
@@ -166,6 +167,14 @@ async fn operations(
                 );
                 if may_be_temporary(&rejection) {
                     committed.rejected_pods.push(update);
+                } else {
+                    let pod = json!({"apiVersion": "v1", "kind": "Pod", "uid": update.uid,
+                        "namespace": update.namespace, "name": update.name});
+                    let message = format!(
+                        "The pod's status is outdated, because its node's report cannot be stored: {}",
+                        rejection.message
+                    );
+                    events::warn(writer, pod, "FailedStatusUpdate", &message);
                 }
                 continue;
             }

@@ -256,7 +256,9 @@ async fn statuses_are_retried_but_never_applied_to_other_pods() {
 
 #[tokio::test]
 async fn oversized_status_does_not_block_other_pods() {
-    let (cluster, mut agent) = start().await;
+    let cluster = TestCluster::new();
+    let dispatcher = cluster.replica(1);
+    let (mut agent, _) = Agent::start(&dispatcher, "n1").await;
     let mut full = pod_on("n1", "c");
     full["metadata"] = json!({"annotations": {"a": "x".repeat(OBJECT_BYTES)}});
     cluster.put("pods", "default", "full", full);
@@ -267,6 +269,32 @@ async fn oversized_status_does_not_block_other_pods() {
     assert_eq!(next_ack(&mut agent).await, 1);
     let web = cluster.pod("web");
     assert_eq!(web.header.field("status.phase"), Some("Running"));
+    dispatcher.flush_events().await;
+    let snapshot = cluster.store.snapshot();
+    let event = snapshot.list(EVENTS, None, None).next().unwrap().value();
+    assert_eq!(event["reason"], "FailedStatusUpdate");
+    assert_eq!(event["involvedObject"]["name"], "full");
+}
+
+#[tokio::test]
+async fn node_cannot_change_the_resource_claims_of_its_pods() {
+    let (cluster, mut agent) = start().await;
+    let claims = |name: &str| json!([{"name": "gpu", "resourceClaimName": name}]);
+    let mut pod = pod_on("n1", "c");
+    pod["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimTemplateName": "t"}]);
+    cluster.put("pods", "default", "new", pod.clone());
+    pod["status"]["resourceClaimStatuses"] = claims("own");
+    cluster.put("pods", "default", "old", pod);
+    for (name, expected) in [("new", Value::Null), ("old", claims("own"))] {
+        let mut batch = status(name, "Running", false);
+        let reported = json!({"phase": "Running", "resourceClaimStatuses": claims("other")});
+        batch.pods[0].status_json = reported.to_string().into();
+        agent.report(batch).await;
+        next_ack(&mut agent).await;
+        let stored = cluster.pod(name).value()["status"].take();
+        assert_eq!(stored["phase"], "Running");
+        assert_eq!(stored["resourceClaimStatuses"], expected);
+    }
 }
 
 /// Rejects the first write of an object named `web`.

@@ -23,6 +23,8 @@ pub const UPDATE_RESOURCE: &str = "feed";
 pub const COMPRESSED_RESOURCE: &str = "lz4.feed";
 /// The resource of an `AssignmentChange` that carries a `FeedPatch` for the NetworkPolicy that it names.
 pub const PATCH_RESOURCE: &str = "patches.feed";
+/// The condition that a Node has while its agent connects to replicas, but gets no assignments.
+pub const ASSIGNMENTS_CONDITION: &str = "kontiki.io/AssignmentsStalled";
 /// The label that links an EndpointSlice to its Service.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 

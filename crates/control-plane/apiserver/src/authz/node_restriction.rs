@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::resources;
 use kontiki_base::status::Status;
-use kontiki_policy::node_restriction::may_set_label;
+use kontiki_policy::node_restriction::{PROTECTED_POD_STATUS_FIELDS, may_set_label};
 use serde_json::Value;
 
 use super::content::Operation;
@@ -140,6 +140,11 @@ impl NodeWrite<'_> {
                 return self.deny(message);
             }
         }
+        if !pod["spec"]["resourceClaims"][0].is_null() {
+            return self.deny(format!(
+                "node {node:?} can not create pods that reference resourceclaims"
+            ));
+        }
         let volumes = pod["spec"]["volumes"].as_array().into_iter().flatten();
         let mut sources = volumes.flat_map(|volume| {
             let sources = volume["projected"]["sources"].as_array();
@@ -213,11 +218,8 @@ impl NodeWrite<'_> {
                 "node {node:?} cannot update labels through pod status"
             ));
         }
-        let claims = |pod: &Value| {
-            ["resourceClaimStatuses", "extendedResourceClaimStatus"]
-                .map(|field| pod["status"][field].clone())
-        };
-        if claims(old) != claims(new) {
+        let is_changed = |field: &&str| old["status"][field] != new["status"][field];
+        if PROTECTED_POD_STATUS_FIELDS.iter().any(is_changed) {
             return self.deny(format!(
                 "node {node:?} cannot update resource claim statues"
             ));

@@ -181,6 +181,12 @@ async fn node_writes_only_its_own_pods_and_lease() {
         json!([{"apiVersion": "v1", "kind": "Node", "name": "n1", "uid": uid, "controller": true}]);
     assert_eq!(post("pods", "default", mirror.clone()).await, None);
     mirror["metadata"]["name"] = "thief".into();
+    let mut with_claim = mirror.clone();
+    with_claim["spec"]["resourceClaims"] = json!([{"name": "gpu", "resourceClaimName": "other"}]);
+    assert_eq!(
+        post("pods", "default", with_claim).await,
+        Some(Reason::Forbidden)
+    );
     mirror["spec"]["containers"][0]["envFrom"] = json!([{"secretRef": {"name": "s2"}}]);
     assert_eq!(
         post("pods", "default", mirror).await,

@@ -14,12 +14,25 @@ use kontiki_kinds::resource::devices::{ResolvedClaim, pod_claims, resolve_claim}
 use kontiki_kinds::resource::{devices, extended};
 use kontiki_state::Key;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 /// The fields of a pod that can hold references. Decoding all of it would take several times as long.
 #[derive(Deserialize, Default)]
 struct PartialPod {
+    metadata: Option<PartialMetadata>,
     spec: Option<PartialSpec>,
     status: Option<PartialStatus>,
+}
+
+#[derive(Deserialize)]
+struct PartialMetadata {
+    annotations: Option<PartialAnnotations>,
+}
+
+#[derive(Deserialize)]
+struct PartialAnnotations {
+    #[serde(rename = "kubernetes.io/config.mirror")]
+    mirror: Option<IgnoredAny>,
 }
 
 #[derive(Deserialize, Default)]
@@ -59,9 +72,17 @@ struct PartialStatus {
 pub(crate) struct References(pub(crate) Box<[Key]>);
 
 impl References {
-    /// A pod that cannot be decoded has none.
+    /// A pod that cannot be decoded has none. Neither has a mirror pod, as for the node authorizer,
+    /// because the node creates those itself.
     pub(crate) fn of_pod(key: &Key, json: &[u8]) -> Self {
-        let PartialPod { spec, status } = serde_json::from_slice(json).unwrap_or_default();
+        let PartialPod {
+            metadata,
+            spec,
+            status,
+        } = serde_json::from_slice(json).unwrap_or_default();
+        if metadata.and_then(|it| it.annotations?.mirror).is_some() {
+            return Self(Box::default());
+        }
         let (spec, status) = (spec.unwrap_or_default(), status.unwrap_or_default());
         let mut collector = Collector {
             namespace: Arc::clone(&key.namespace),
@@ -234,5 +255,13 @@ mod tests {
         let pod = json!({"spec": spec, "status": {"resourceClaimStatuses": claims}});
         let expected = Key::new(devices::CLAIMS, "web", "p-gpu");
         assert_eq!(references(&pod), expected.to_string());
+    }
+
+    #[test]
+    fn mirror_pod_gives_its_node_nothing() {
+        let spec = json!({"resourceClaims": [{"name": "gpu", "resourceClaimName": "other"}]});
+        let with = |key: &str| json!({"metadata": {"annotations": {key: "x"}}, "spec": spec});
+        assert_ne!(references(&with("note")), "");
+        assert_eq!(references(&with("kubernetes.io/config.mirror")), "");
     }
 }

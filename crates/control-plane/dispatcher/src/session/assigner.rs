@@ -21,6 +21,8 @@ use crate::assignment::{
     self, PART_BYTES, PodChanges, SentObjects, ingress, is_pod_update, old_agents, waker,
 };
 use crate::replica::ReplicaState;
+use crate::session::oversized;
+use crate::status::writer::NodeWriter;
 
 /// How many parts of the feed may go ahead of the node's own changes.
 const MAX_PARTS_AHEAD: usize = 8;
@@ -28,6 +30,8 @@ const MAX_PARTS_AHEAD: usize = 8;
 pub(super) struct Assigner {
     replica: Arc<ReplicaState>,
     node: Arc<str>,
+    /// Writes the events about changes that cannot be sent.
+    writer: NodeWriter,
     is_old_agent: bool,
     pods_changed: Arc<Notify>,
     /// Notified for the node's volumes, and for the objects that its pods refer to.
@@ -76,7 +80,8 @@ pub(super) enum Trigger {
 
 impl Assigner {
     /// Begins with a complete assignment.
-    pub(super) fn new(replica: Arc<ReplicaState>, node: Arc<str>, hello: &Hello) -> Self {
+    pub(super) fn new(writer: NodeWriter, hello: &Hello) -> Self {
+        let (replica, node) = (Arc::clone(&writer.replica), Arc::clone(&writer.node));
         let (pods_changed, others_changed) = (Arc::default(), Arc::default());
         let subscribe = |resource: &ResourceId, changed: &Arc<Notify>| {
             let interest = Interest {
@@ -115,6 +120,7 @@ impl Assigner {
             sequence: 0,
             replica,
             node,
+            writer,
         };
         assigner.begin_complete();
         assigner
@@ -268,6 +274,8 @@ impl Assigner {
         if self.is_old_agent {
             old_agents::hold_back(&mut changes);
         }
+        // Before the patcher records what the node has.
+        oversized::set_aside(&self.writer, &mut changes);
         if let Some(patcher) = &mut self.patcher {
             patcher.shrink(&mut changes, &self.replica.patches);
         }
@@ -283,7 +291,8 @@ impl Assigner {
         let changes = self.diff_everything();
         self.queue(changes);
         let routes = self.ingress_revision.as_mut().map(|sent| {
-            let (revision, routes) = self.replica.routes.complete();
+            let (revision, mut routes) = self.replica.routes.complete();
+            oversized::set_aside(&self.writer, &mut routes);
             *sent = revision;
             routes
         });

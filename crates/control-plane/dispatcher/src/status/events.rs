@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use k8s_openapi::api::core::v1::Event;
+use kontiki_apimachinery::time::rfc3339;
 use kontiki_base::metrics::METRICS;
 use kontiki_base::status::Status;
 use kontiki_base::task::{TaskKind, spawn};
@@ -16,7 +17,7 @@ use kontiki_kinds::core::event;
 use kontiki_registry::{Component, Ownership};
 use kontiki_replication::Lane;
 use kontiki_state::Op;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::replica::ReplicaState;
@@ -29,6 +30,25 @@ const MAX_ADMITTING: usize = 64;
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a replica that stops waits for its events. Without a quorum they would never be written.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
+/// The longest message of the dispatcher's own events, which may quote users' text.
+const MESSAGE_BYTES: usize = 1024;
+
+/// Queues a warning of the dispatcher about an object. Repetitions update one Event.
+pub(crate) fn warn(writer: &NodeWriter, involved: Value, reason: &str, message: &str) {
+    let event = json!({
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": {},
+        "involvedObject": involved,
+        "type": "Warning",
+        "reason": reason,
+        "message": message[..message.floor_char_boundary(MESSAGE_BYTES)],
+        "source": {"component": "dispatcher"},
+        "lastTimestamp": rfc3339(writer.replica.now_unix_ms()),
+        "count": 1,
+    });
+    submit(writer, vec![event.to_string().into()]);
+}
 
 /// Queues events, which are then written in the background.
 pub(crate) fn submit(writer: &NodeWriter, events: Vec<Bytes>) {

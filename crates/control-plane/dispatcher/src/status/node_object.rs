@@ -353,4 +353,19 @@ mod tests {
         assert!(!equal_except_heartbeat(&node(&lost), &node(&old)));
         assert_eq!(lost["conditions"][0]["lastTransitionTime"], "t3");
     }
+
+    #[test]
+    fn assignments_condition_goes_when_it_is_no_longer_reported() {
+        let ready = json!({"type": "Ready", "status": "True"});
+        let stalled = json!({"type": kontiki_feed::ASSIGNMENTS_CONDITION, "status": "True"});
+        let foreign = json!({"type": "KernelDeadlock", "status": "False"});
+        let old = json!({"conditions": [foreign, stalled, ready]});
+        let now = merged_status(&old, &json!({"conditions": [ready]}), "t1");
+        let types = now["conditions"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|it| &it["type"]);
+        assert!(types.eq(["KernelDeadlock", "Ready"]));
+    }
 }

@@ -2,19 +2,22 @@
 //!
 //! Only the status may change, and only if the pod has the reported uid and is bound to the reporting node.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::PodStatus;
 use kontiki_apimachinery::pod::PodPhase;
 use kontiki_base::resources::PODS;
 use kontiki_base::status::Status;
+use kontiki_feed::ASSIGNMENTS_CONDITION;
+use kontiki_policy::node_restriction::PROTECTED_POD_STATUS_FIELDS;
 use kontiki_proto::node::PodStatusUpdate;
 use kontiki_registry::Component;
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::Value;
 
-/// The agent owns conditions with this prefix, so they are removed when it stops reporting them.
-const RESIZE_PREFIX: &str = "PodResize";
+/// The prefixes of the conditions that are removed when the agent stops reporting them.
+const TRANSIENT_CONDITIONS: [&str; 2] = ["PodResize", ASSIGNMENTS_CONDITION];
 
 /// The operations that bring a pod up to date. There are none if it is, or if it is gone or belongs to another node.
 pub(crate) async fn ops(
@@ -67,12 +70,13 @@ fn merged_status(old: &Value, sent: &[u8], pod: &Object) -> Option<Value> {
         return None;
     }
     let fields = new.as_object_mut()?;
-    for kept in [
-        "qosClass",
-        "nominatedNodeName",
-        "resourceClaimStatuses",
-        "extendedResourceClaimStatus",
-    ] {
+    // A change of these is ignored instead of rejected, because agents repeat the values that the
+    // pod had when it arrived, which may be outdated.
+    fields.retain(|field, _| !PROTECTED_POD_STATUS_FIELDS.contains(&field.as_str()));
+    for kept in ["qosClass", "nominatedNodeName"]
+        .into_iter()
+        .chain(PROTECTED_POD_STATUS_FIELDS)
+    {
         if let Some(value) = old.get(kept).filter(|_| !fields.contains_key(kept)) {
             fields.insert(kept.to_owned(), value.clone());
         }
@@ -95,19 +99,27 @@ pub(crate) fn merged_conditions(old: &Value, sent: Value) -> Vec<Value> {
     let Value::Array(mut sent) = sent else {
         return old.to_vec();
     };
+    let old_by_type: BTreeMap<_, _> = old.iter().rev().map(|it| (type_of(it), it)).collect();
     for condition in &mut sent {
-        let before = old.iter().find(|old| old["type"] == condition["type"]);
+        let before = old_by_type.get(type_of(condition));
         if let Some(before) = before.filter(|before| before["status"] == condition["status"])
             && let Some(since) = before.get("lastTransitionTime")
         {
             condition["lastTransitionTime"] = since.clone();
         }
     }
-    let is_resize =
-        |old: &Value| matches!(&old["type"], Value::String(it) if it.starts_with(RESIZE_PREFIX));
-    let is_sent = |old: &Value| sent.iter().any(|new| new["type"] == old["type"]);
-    let is_foreign = |old: &&Value| !is_sent(old) && !is_resize(old);
+    let sent_types: BTreeSet<&str> = sent.iter().map(type_of).collect();
+    let is_foreign = |old: &&Value| {
+        let is_transient = TRANSIENT_CONDITIONS
+            .iter()
+            .any(|it| type_of(old).starts_with(it));
+        !sent_types.contains(type_of(old)) && !is_transient
+    };
     let mut merged: Vec<Value> = old.iter().filter(is_foreign).cloned().collect();
     merged.append(&mut sent);
     merged
+}
+
+fn type_of(condition: &Value) -> &str {
+    condition["type"].as_str().unwrap_or("")
 }

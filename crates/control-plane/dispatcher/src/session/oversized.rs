@@ -1,0 +1,123 @@
+//! Sets aside changes that fit into no message. Sending one would end the session, and then every
+//! later one, so that the node would get no assignments at all.
+
+use kontiki_base::limits::RPC_MESSAGE_BYTES;
+use kontiki_base::resources::ResourceId;
+use kontiki_proto::node::AssignmentChange;
+use kontiki_routes::ROUTES;
+use prost::Message as _;
+use serde_json::{Value, json};
+
+use crate::status::events;
+use crate::status::writer::NodeWriter;
+
+/// The largest change, which leaves room for the other fields of its message.
+const MAX_CHANGE_BYTES: usize = RPC_MESSAGE_BYTES - 1024;
+
+/// Takes the oversized changes out of `changes`, and reports each. The node keeps the version that
+/// it has, except of a route, whose new version may restrict access.
+pub(super) fn set_aside(writer: &NodeWriter, changes: &mut Vec<AssignmentChange>) {
+    changes.retain_mut(|change| {
+        if change.encoded_len() <= MAX_CHANGE_BYTES {
+            return true;
+        }
+        report(writer, change);
+        change.object_json.clear();
+        change.uid.clear();
+        change.resource == ROUTES.as_str()
+    });
+}
+
+fn report(writer: &NodeWriter, change: &AssignmentChange) {
+    let AssignmentChange {
+        resource,
+        namespace,
+        name,
+        ..
+    } = change;
+    let (node, n_bytes) = (&*writer.node, change.encoded_len());
+    tracing::warn!(
+        node,
+        resource,
+        namespace,
+        name,
+        n_bytes,
+        "an object is too large to be sent to a node"
+    );
+    let message = format!(
+        "{resource} {namespace}/{name} is not in effect on nodes, because it expands to more than \
+         {} MiB; split it into smaller objects",
+        RPC_MESSAGE_BYTES >> 20
+    );
+    events::warn(
+        writer,
+        involved_object(node, change),
+        "FailedDelivery",
+        &message,
+    );
+}
+
+/// The changed object, or the node if the change is no object of the API.
+fn involved_object(node: &str, change: &AssignmentChange) -> Value {
+    match kontiki_kinds::by_resource(&ResourceId::new(&change.resource)) {
+        Some(kind) => json!({"apiVersion": kind.api_version(), "kind": kind.kind(),
+            "namespace": change.namespace, "name": change.name, "uid": change.uid}),
+        None => json!({"apiVersion": "v1", "kind": "Node", "name": node, "uid": node}),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kontiki_base::resources::{EVENTS, NETWORK_POLICIES, PODS};
+    use kontiki_proto::node::session_response::Message;
+    use kontiki_proto::node::{Assignment, SessionResponse};
+    use kontiki_registry::AdmitAll;
+    use kontiki_state::Key;
+
+    use super::*;
+    use crate::assignment::removal;
+    use crate::testing::{TestCluster, names};
+
+    #[tokio::test]
+    async fn oversized_changes_are_reported_and_all_others_are_sent() {
+        let cluster = TestCluster::new();
+        let dispatcher = cluster.replica(1);
+        let writer = NodeWriter {
+            replica: Arc::clone(&dispatcher.replica),
+            node: "n1".into(),
+            admission: Arc::new(AdmitAll),
+        };
+        let change = |resource: &ResourceId, name: &str, n_bytes: usize| AssignmentChange {
+            object_json: vec![b' '; n_bytes].into(),
+            ..removal(&Key::new(resource, "default", name), "u", 1)
+        };
+        let mut changes = vec![
+            change(NETWORK_POLICIES, "huge", RPC_MESSAGE_BYTES),
+            change(ROUTES, "huge", RPC_MESSAGE_BYTES),
+            change(PODS, "web", MAX_CHANGE_BYTES - 100),
+        ];
+        set_aside(&writer, &mut changes);
+        let assignment = Assignment {
+            changes,
+            sequence: u64::MAX,
+            complete: true,
+            more: true,
+        };
+        assert_eq!(
+            names(&assignment),
+            [format!("-{ROUTES}/huge"), "pods/web".to_owned()]
+        );
+        let message = Some(Message::Assignment(assignment));
+        assert!(SessionResponse { message }.encoded_len() <= RPC_MESSAGE_BYTES);
+
+        dispatcher.flush_events().await;
+        let snapshot = cluster.store.snapshot();
+        let events = snapshot.list(EVENTS, None, None).map(|event| event.value());
+        let kinds: Vec<Value> = events
+            .map(|event| event["involvedObject"]["kind"].clone())
+            .collect();
+        assert_eq!(kinds, ["NetworkPolicy", "Node"]);
+    }
+}
