@@ -2,6 +2,9 @@
 //!
 //! Kept in memory only: secrets do not touch the disk here.
 
+mod assigned_pod;
+pub(crate) mod references;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,6 +18,7 @@ use kontiki_routes::{CERTIFICATES, ROUTES};
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
+use self::assigned_pod::PodWarning;
 use crate::pod::{PodExt as _, is_static, static_pod_uid};
 
 type Key = (ResourceId, String, String);
@@ -26,6 +30,8 @@ pub struct ObjectCache {
     objects: Mutex<BTreeMap<Key, CachedObject>>,
     /// Accumulates until `take_network_delta` is called.
     delta: Mutex<NetworkDelta>,
+    /// Accumulates until `take_pod_warnings` is called.
+    pod_warnings: Mutex<Vec<PodWarning>>,
 }
 
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -63,8 +69,10 @@ impl ObjectCache {
         let mut changed = ChangedResources::default();
         let mut objects = self.objects.lock();
         let mut delta = self.delta.lock();
+        let mut replaced = BTreeMap::new();
         if complete {
-            objects.clear();
+            replaced = std::mem::take(&mut *objects);
+            replaced.retain(|_, stored| stored.pod.is_some());
             *delta = NetworkDelta {
                 complete,
                 nodes: true,
@@ -104,7 +112,17 @@ impl ObjectCache {
                 ROUTES | CERTIFICATES => changed.routes = true,
                 _ => {}
             }
-            let is_pod = resource == resources::PODS;
+            let is_pod = resource == resources::PODS && !change.object_json.is_empty();
+            let pod = is_pod.then(|| {
+                let key = (
+                    resource.clone(),
+                    change.namespace.clone(),
+                    change.name.clone(),
+                );
+                let previous = objects.get(&key).or(replaced.get(&key));
+                let previous = previous.and_then(|stored| stored.pod.clone());
+                assigned_pod::decode(&change, previous, &mut self.pod_warnings.lock())
+            });
             let key = (resource, change.namespace, change.name);
             if change.object_json.is_empty() {
                 // Compare the uid, because the object may already have been replaced by another with the same name.
@@ -116,11 +134,10 @@ impl ObjectCache {
                 }
                 continue;
             }
-            let pod = is_pod.then(|| parse(&change.object_json)).flatten();
             let stored = CachedObject {
                 uid: change.uid,
                 json: change.object_json,
-                pod: pod.map(Arc::new),
+                pod: pod.flatten(),
             };
             objects.insert(key, stored);
         }
@@ -172,9 +189,23 @@ impl ObjectCache {
     pub fn running_uid(&self, api_uid: &str) -> String {
         let pods = self.pods();
         pods.get(api_uid)
-            .and_then(|pod| static_pod_uid(pod))
+            .and_then(|pod| self.mirrored_uid(pod))
             .unwrap_or(api_uid)
             .to_owned()
+    }
+
+    /// The uid of the static pod that `pod` mirrors. The annotation alone is no proof: any user can
+    /// write another pod's uid into it, and would get that pod's logs and a shell in it.
+    pub fn mirrored_uid<'a>(&self, pod: &'a Pod) -> Option<&'a str> {
+        let uid = static_pod_uid(pod)?;
+        let static_pods = self.static_pods.lock();
+        let mirrored = static_pods.get(uid)?;
+        ((mirrored.namespace(), mirrored.name()) == (pod.namespace(), pod.name())).then_some(uid)
+    }
+
+    /// Returns the warnings about assigned pods since the last call.
+    pub fn take_pod_warnings(&self) -> Vec<PodWarning> {
+        std::mem::take(&mut *self.pod_warnings.lock())
     }
 
     pub fn has_tty(&self, pod_uid: &str, container: &str) -> bool {

@@ -146,7 +146,7 @@ impl Components {
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
             StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, ingress, network, is_shutting_down;
-            reachability: watch::Sender::new(None)
+            reachability: watch::Sender::new(None), assignments_stall: watch::Sender::new(None)
         });
         let workers = Arc::new(wire! {
             WorkerDeps: node, runtime, cache, events, outbox, admitter, network, images, volumes, devices, device_plugins, cgroups;

@@ -19,6 +19,20 @@ use crate::session::outbox::Outbox;
 const MAX_TRACKED: usize = 1024;
 /// After this time, a repeated event is recorded as a new one.
 const FORGET_MS: u64 = 600_000;
+/// The longest message of an event. It has room for the output of a probe.
+const MESSAGE_BYTES: usize = 12 << 10;
+
+/// Cuts the middle out of a message that exceeds `max_bytes`. Messages quote users' text of any
+/// length, and the cause often follows it.
+pub fn shorten(message: &str, max_bytes: usize) -> String {
+    if message.len() <= max_bytes {
+        return message.to_owned();
+    }
+    let half = max_bytes.saturating_sub("...".len()) / 2;
+    let start = &message[..message.floor_char_boundary(half)];
+    let end = &message[message.ceil_char_boundary(message.len() - half)..];
+    format!("{start}...{end}")
+}
 
 pub struct EventRecorder {
     node_name: String,
@@ -88,8 +102,8 @@ impl EventRecorder {
     fn enqueue(&self, object: Value, kind: &str, reason: &str, message: &str) {
         let text = |field: &str| object[field].as_str().unwrap_or_default().to_owned();
         let (uid, namespace) = (text("uid"), text("namespace"));
-        let now_ms = self.clock.unix_ms();
-        let Some(seen) = self.count((uid, reason.to_owned(), message.to_owned()), now_ms) else {
+        let (now_ms, message) = (self.clock.unix_ms(), shorten(message, MESSAGE_BYTES));
+        let Some(seen) = self.count((uid, reason.to_owned(), message.clone()), now_ms) else {
             return;
         };
         let event = json!({
@@ -187,5 +201,11 @@ mod tests {
         ] {
             assert_eq!(field_path(&pod, name).as_deref(), path);
         }
+    }
+
+    #[test]
+    fn long_message_keeps_both_ends() {
+        assert_eq!(shorten("short", 5), "short");
+        assert_eq!(shorten("exec äääää: not found", 15), "exec ... found");
     }
 }

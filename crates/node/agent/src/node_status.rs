@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_apimachinery::quantity::{Format, Quantity};
 use kontiki_apimachinery::time::rfc3339;
+use kontiki_feed::ASSIGNMENTS_CONDITION;
 use kontiki_kinds::version::VERSION;
 use kontiki_routes::NODE_CONDITION;
 use kontiki_routes::reachability::POD_NETWORK_CONDITION;
@@ -51,6 +52,7 @@ pub struct StatusReporter {
     pub network: Arc<NetworkManager>,
     pub is_shutting_down: watch::Sender<bool>,
     pub reachability: watch::Sender<Option<Reachability>>,
+    pub assignments_stall: watch::Sender<Option<String>>,
 }
 
 impl StatusReporter {
@@ -88,6 +90,7 @@ impl StatusReporter {
             ip: self.node.ip(),
             ipv6: self.network.node_ipv6(),
             reachability: self.reachability.borrow().clone(),
+            assignments_stall: self.assignments_stall.borrow().clone(),
         }
     }
 
@@ -213,6 +216,8 @@ pub struct Health {
     pub ipv6: Option<Ipv6Addr>,
     /// `None` on a hollow node.
     pub reachability: Option<Reachability>,
+    /// Why the node gets no assignments; `None` while it does.
+    pub assignments_stall: Option<String>,
 }
 
 fn largest(mut images: Vec<Image>) -> Vec<Image> {
@@ -298,7 +303,13 @@ fn conditions(health: &Health, ingress: Option<IngressCondition>, now_ms: u64) -
         }
         reachable
     });
-    all.into_iter().chain(ingress).chain(pod_network).collect()
+    let stall = health.assignments_stall.as_ref();
+    let stall = stall.map(|it| condition(ASSIGNMENTS_CONDITION, true, "NoCompleteAssignment", it));
+    all.into_iter()
+        .chain(ingress)
+        .chain(pod_network)
+        .chain(stall)
+        .collect()
 }
 
 #[cfg(test)]
@@ -323,5 +334,24 @@ mod tests {
             handler("runsc", false),
         ];
         assert_eq!(runtime_handlers(&info), expected);
+    }
+
+    #[tokio::test]
+    async fn stalled_node_has_a_condition_and_stays_ready() {
+        let status = crate::testing::agent_in(None).status;
+        let true_conditions = async || {
+            let all = conditions(&status.initial_health().await, None, 0);
+            let all = all
+                .as_array()
+                .unwrap()
+                .iter()
+                .filter(|it| it["status"] == "True");
+            all.map(|it| it["type"].clone()).collect::<Vec<_>>()
+        };
+        assert_eq!(true_conditions().await, ["Ready"]);
+        status
+            .assignments_stall
+            .send_replace(Some("stalled".into()));
+        assert_eq!(true_conditions().await, ["Ready", ASSIGNMENTS_CONDITION]);
     }
 }

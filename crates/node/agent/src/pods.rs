@@ -3,6 +3,7 @@
 
 pub(crate) mod admission;
 pub(crate) mod eviction;
+pub(crate) mod limits;
 pub(crate) mod shutdown;
 pub(crate) mod static_pods;
 pub(crate) mod worker;
@@ -23,7 +24,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use crate::cache::ChangedResources;
-use crate::pod::{PodExt as _, is_critical, is_static, static_pod_uid};
+use crate::containers::compose::FILL_POD_UID;
+use crate::pod::{PodExt as _, is_critical, is_static, log_name};
 use crate::pods::admission::{Rejection, is_new, pods_to_preempt};
 use crate::pods::worker::checkpoint::{self, Checkpoint};
 use crate::pods::worker::mailbox::{Eviction, Mailbox};
@@ -81,6 +83,17 @@ impl PodManager {
     pub fn assigned(&self, changed: ChangedResources) {
         let mut workers = self.workers.lock();
         if changed.pods {
+            for warning in self.deps.cache.take_pod_warnings() {
+                let (pod, reason) = (&warning.pod, warning.reason);
+                tracing::warn!(
+                    pod = log_name(pod),
+                    reason,
+                    "a pod or a part of it is set aside"
+                );
+                self.deps
+                    .events
+                    .warning(pod, None, reason, &warning.message);
+            }
             let desired = self.deps.cache.desired_pods();
             for (uid, entry) in workers.iter_mut() {
                 if !desired.contains_key(uid) {
@@ -110,7 +123,11 @@ impl PodManager {
             }
             for mirror_pod in self.deps.cache.pods().into_values() {
                 // The mirror pod of a static pod may have been created just now, or may have an outdated status.
-                let entry = static_pod_uid(&mirror_pod).and_then(|uid| workers.get(uid));
+                let entry = self
+                    .deps
+                    .cache
+                    .mirrored_uid(&mirror_pod)
+                    .and_then(|uid| workers.get(uid));
                 if let Some(entry) = entry {
                     entry.mailbox.mirror_pod(Arc::clone(&mirror_pod));
                 }
@@ -270,7 +287,9 @@ impl PodManager {
     pub async fn sweep(&self) -> Result<(), RuntimeError> {
         let selector = self.deps.node.label_selector();
         for container in self.deps.runtime.list(selector).await? {
-            if let Some(uid) = container.labels.get(labels::POD_UID) {
+            if let Some(uid) = container.labels.get(labels::POD_UID)
+                && uid != FILL_POD_UID
+            {
                 self.remove_orphan(uid, &container.labels);
             }
         }

@@ -36,6 +36,8 @@ pub enum Error {
     Timeout(Duration),
     #[error("{output}")]
     CommandFailed { output: String },
+    #[error("cannot expand the command: {0}")]
+    Command(#[source] crate::containers::Error),
     #[error("couldn't find port: {0:?}")]
     UnknownPort(IntOrString),
     #[error("dial tcp {address}: connect: {}", check::describe(.source))]
@@ -69,7 +71,10 @@ pub enum Error {
 impl Error {
     /// Whether the probe could not be run, which says nothing about the container.
     fn is_inconclusive(&self) -> bool {
-        matches!(self, Self::Runtime(_) | Self::UnknownPort(_))
+        matches!(
+            self,
+            Self::Runtime(_) | Self::UnknownPort(_) | Self::Command(_)
+        )
     }
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod api_client;
 pub(crate) mod assignments;
 pub(crate) mod link;
 pub(crate) mod outbox;
+mod stall;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use tonic::transport::Channel;
 
 use self::assignments::{AssignmentUpdate, Assignments};
 use self::link::{Link, Server, SessionEnd};
+use self::stall::StallDetector;
 use crate::cache::{ChangedResources, ObjectCache};
 use crate::config::AgentConfig;
 use crate::error::Error;
@@ -97,6 +99,7 @@ pub async fn run(
 ) -> Result<(), Error> {
     let mut runner = SessionRunner {
         config,
+        stall: StallDetector::new(deps.status.assignments_stall.clone()),
         deps,
         pods: Arc::clone(pods),
         network_changed,
@@ -107,7 +110,7 @@ pub async fn run(
         backoff: RECONNECT,
     };
     loop {
-        match Server::connect(config).await {
+        let end = match Server::connect(config).await {
             Ok(server) => {
                 let (endpoint, channel) = (server.endpoint.clone(), server.channel.clone());
                 // Pinned here, because `while_serving` would hold the future twice.
@@ -115,11 +118,20 @@ pub async fn run(
                     std::pin::pin!(runner.session(&endpoint, channel, server.activity.clone()));
                 match server.while_serving(config, session).await {
                     Err(SessionEnd::Fatal(error)) => return Err(error),
-                    Err(end) => tracing::warn!(server = endpoint, "session ended: {end}"),
+                    Err(end) => {
+                        tracing::warn!(server = endpoint, "session ended: {end}");
+                        Some(end)
+                    }
                 }
             }
             Err(SessionEnd::Fatal(error)) => return Err(error),
-            Err(end) => tracing::warn!("failed to open a session: {end}"),
+            Err(end) => {
+                tracing::warn!("failed to open a session: {end}");
+                None
+            }
+        };
+        if let Some(end) = end {
+            runner.stall.session_ended(&end);
         }
         runner.deps.tokens.disconnected();
         runner.deps.api_client.disconnected();
@@ -148,6 +160,7 @@ struct SessionRunner<'a> {
     /// Background tasks that start with the first complete assignment.
     tasks: Vec<AbortOnDrop>,
     assignments: Assignments,
+    stall: StallDetector,
     /// Outlasts a session, so that the next one only needs the changes.
     feed: Mirror,
     /// The interval that the server asks for.
@@ -195,6 +208,7 @@ impl SessionRunner<'_> {
         deps.network
             .set_settings(ClusterSettings::from_welcome(&welcome));
         self.assignments = Assignments::default();
+        self.stall.session_opened();
         tracing::info!(server, "session open");
         deps.outbox.restart();
         deps.tokens.connected(link.client());
@@ -229,6 +243,7 @@ impl SessionRunner<'_> {
                 message = link.next() => self.receive(message?, &link)?,
                 () = tokio::time::sleep_until(next_heartbeat) => {
                     link.heartbeat().await?;
+                    self.stall.check();
                     next_heartbeat = link::jittered(self.heartbeat_period, random.as_ref());
                 }
                 // After the first status, wait briefly for others and send them together.
@@ -306,6 +321,7 @@ impl SessionRunner<'_> {
 
     /// After a complete assignment, stops the containers that do not belong on this node.
     fn after_complete(&mut self) {
+        self.stall.complete_assignment_arrived();
         let pods = Arc::clone(&self.pods);
         drop(spawn(TaskKind::Agent, async move {
             if let Err(error) = pods.sweep().await {

@@ -39,8 +39,13 @@ use crate::session::api_client::ApiClient;
 use crate::volumes::dirs::volume_dir;
 use crate::volumes::local_path::LocalPathDriver;
 use crate::volumes::pod_certificates::PodCertificates;
+use crate::volumes::projected::Projection;
 use crate::volumes::tokens::TokenManager;
 use crate::volumes::trust_bundles::TrustBundles;
+
+/// Larger volumes are written on a thread for blocking work, so that they hold up no other pod. For
+/// all volumes, that would start a thread for each pod of the node whenever a ConfigMap changes.
+const MAX_INLINE_WRITE_BYTES: usize = 256 << 10;
 
 pub struct VolumeManager {
     pub node: Arc<NodeInfo>,
@@ -72,19 +77,20 @@ impl VolumeManager {
     }
 
     /// Creates or updates all volumes that a pod uses, even if one of them fails. Returns the first error.
-    pub fn ensure(&self, pod: &Pod, addresses: &PodAddresses) -> Result<(), VolumeError> {
+    pub async fn ensure(&self, pod: &Pod, addresses: &PodAddresses) -> Result<(), VolumeError> {
         let mut all = Ok(());
+        let mut projection = Projection::new(self, pod, addresses);
         for volume in pod.used_volumes() {
-            let ensured = self.ensure_one(pod, addresses, volume);
+            let ensured = self.ensure_one(pod, &mut projection, volume).await;
             all = all.and(ensured.map_err(|error| VolumeError::new(&volume.name, error)));
         }
         all
     }
 
-    fn ensure_one(
+    async fn ensure_one(
         &self,
         pod: &Pod,
-        addresses: &PodAddresses,
+        projection: &mut Projection<'_>,
         volume: &Volume,
     ) -> Result<(), Error> {
         let root = volume_dir(&self.node, pod, &volume.name);
@@ -108,13 +114,22 @@ impl VolumeManager {
         if let Some(claim) = claims::name(pod, volume) {
             return claims::ensure(self, pod, &claim);
         }
-        let files = projected::files(self, pod, addresses, volume)?;
+        let files = projection.files(volume)?;
         // A volume that is already on disk stays there, because containers have mounted it.
         let is_secret = volume.secret.is_some() || volume.projected.is_some();
         if is_secret && !atomic_writer::has_written(&root) {
             empty_dir::in_memory(&self.node, pod, &root)?;
         }
-        Ok(atomic_writer::write(&root, &files, group)?)
+        let sizes = files
+            .iter()
+            .map(|(path, file)| projected::size_on_disk(path, &file.bytes));
+        let is_small = sizes.sum::<usize>() <= MAX_INLINE_WRITE_BYTES;
+        let write = move || atomic_writer::write(&root, &files, group);
+        if is_small {
+            return Ok(write()?);
+        }
+        let written = tokio::task::spawn_blocking(write).await;
+        Ok(written.map_err(std::io::Error::other)??)
     }
 
     /// The host path of a volume.

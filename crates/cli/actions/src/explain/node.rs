@@ -9,7 +9,7 @@ use super::reader::{condition, name_of};
 use super::{Cause, Explanation};
 
 /// Conditions that are bad if they are true: the type, what it means, and what helps.
-const BAD_CONDITIONS: [(&str, &str, &str); 4] = [
+const BAD_CONDITIONS: [(&str, &str, &str); 5] = [
     (
         "DiskPressure",
         "is short of disk space, and evicts pods",
@@ -29,6 +29,11 @@ const BAD_CONDITIONS: [(&str, &str, &str); 4] = [
         "NetworkUnavailable",
         "has no pod network",
         "See the log of its agent, or of its CNI plugin.",
+    ),
+    (
+        "kontiki.io/AssignmentsStalled",
+        "is not told about its pods, and starts no new ones",
+        "See the logs of its agent and of the replicas for the reason why its sessions end.",
     ),
 ];
 /// Taints with this prefix repeat a condition or the cordon.

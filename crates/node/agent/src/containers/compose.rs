@@ -1,6 +1,6 @@
 //! Applies the options of pods that belong to a Compose project (see [`kontiki_runtime::compose`]).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::IpAddr;
 use std::path::Path;
@@ -18,6 +18,9 @@ use super::downward_api::PodAddresses;
 use crate::pod::{PodExt as _, is_read_only_volume};
 use crate::volumes::VolumeManager;
 use crate::volumes::fill::{STAGES, run};
+
+/// Stands for a pod's uid on the container that fills a volume, which belongs to no worker.
+pub const FILL_POD_UID: &str = "fill";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -140,10 +143,12 @@ pub fn capped_ulimits(spec: &ContainerSpec, granted: &BTreeMap<String, (i64, i64
 
 /// A message for each `VOLUME` of the image that a Compose service has no mount for. Compose would keep its files.
 pub fn unkept_volumes(pod: &Pod, container: &Container, image: &Image) -> Vec<String> {
-    let is_unkept = |path: &&String| {
-        let mut mounts = container.volume_mounts.iter().flatten();
-        mounts.all(|it| Path::new(&it.mount_path) != Path::new(path)) && pod_options(pod).is_some()
-    };
+    if image.volumes.is_empty() || pod_options(pod).is_none() {
+        return Vec::new();
+    }
+    let mounts = container.volume_mounts.iter().flatten();
+    let mounted: BTreeSet<&Path> = mounts.map(|it| Path::new(&it.mount_path)).collect();
+    let is_unkept = |path: &&String| !mounted.contains(Path::new(path));
     let message = |path| {
         format!(
             "the files in {path}, a VOLUME of the image, are lost at each restart or update; to keep them, add that path to `volumes`"
@@ -193,7 +198,7 @@ pub fn fills(
     image: &Image,
 ) -> Vec<Fill> {
     let (node, options) = (&volumes.node, container_options(pod, container));
-    let paths = options.map(|options| options.fill).unwrap_or_default();
+    let paths: BTreeSet<String> = options.into_iter().flat_map(|it| it.fill).collect();
     let mounts = container.volume_mounts.iter().flatten();
     let mounts = mounts.filter(|mount| node.writes_files && paths.contains(&mount.mount_path));
     let fills = mounts.filter_map(|mount| {
@@ -203,7 +208,14 @@ pub fn fills(
         let is_protected =
             is_read_only_volume(volume) || is_shared && mount.read_only == Some(true);
         let is_whole = mount.sub_path.is_none() && mount.sub_path_expr.is_none();
-        let labels = node.label_selector().into_iter();
+        // A container inherits the labels of its image. These would let it pose as a container of
+        // another pod, or name the directory that is deleted with it.
+        let own = [
+            (labels::POD_UID, FILL_POD_UID),
+            (labels::CONTAINER, labels::PAUSE),
+        ];
+        let own = own.map(|(key, value)| (key, value.to_owned()));
+        let labels = node.label_selector().into_iter().chain(own);
         (is_whole && !is_protected).then(|| Fill {
             container: format!("kontiki_fill_{}_{}", node.cluster_id, node.name),
             labels: labels.map(|(key, value)| (key.into(), value)).collect(),
@@ -278,7 +290,7 @@ mod tests {
         let user = |name: &str, context| spec(json!({"user": name}), context).map(|it| it.user);
         assert_eq!(user("www:www", json!({})).unwrap().unwrap(), "www:www");
         assert_eq!(user("root", json!({"runAsUser": 7})).unwrap().unwrap(), "7");
-        for name in ["root", "0", "0:7", ""] {
+        for name in ["root", "0", "0:7", "", "4294967296"] {
             assert!(user(name, json!({"runAsNonRoot": true})).is_err(), "{name}");
         }
         let device = |volume: &str| json!({"devices": [{"volume": volume, "target": "/dev/a"}]});
@@ -377,5 +389,19 @@ mod tests {
             "10.1.1.1\tmy_db\n192.0.2.1\thost.docker.internal\n"
         );
         assert!(parse(&pod(&json!({"ownNames": ["a\nb"]}), &json!({}))).is_err());
+    }
+
+    #[test]
+    fn container_that_fills_a_volume_takes_no_identity_from_its_image() {
+        let dir = crate::testing::TempDir::new();
+        let agent = crate::testing::agent_in(Some(dir.clone()));
+        let pod = pod(
+            &json!({"containers": {"c": {"fill": ["/dev/a"]}}}),
+            &json!({}),
+        );
+        let container = &pod.spec().containers[0];
+        let fills = fills(&agent.workers.volumes, &pod, container, &Image::default());
+        assert_eq!(fills[0].labels[labels::POD_UID], FILL_POD_UID);
+        assert_eq!(fills[0].labels[labels::CONTAINER], labels::PAUSE);
     }
 }

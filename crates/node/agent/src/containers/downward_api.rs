@@ -93,16 +93,16 @@ pub fn resource(
     container: &Container,
     selector: &ResourceFieldSelector,
 ) -> Result<String, Error> {
-    let resources = container.resources.clone().unwrap_or_default();
+    let resources = container.resources.as_ref();
     let (kind, name) = selector.resource.split_once('.').unwrap_or(("", ""));
     let amounts = match kind {
-        "limits" => resources.limits,
-        "requests" => resources.requests,
+        "limits" => resources.and_then(|it| it.limits.as_ref()),
+        "requests" => resources.and_then(|it| it.requests.as_ref()),
         _ => return Err(Error::UnsupportedResource(selector.resource.clone())),
     };
     let allocatable = &node.allocatable;
     let is_limit = kind == "limits";
-    let amount = match (name, amounts.unwrap_or_default().get(name)) {
+    let amount = match (name, amounts.and_then(|all| all.get(name))) {
         ("cpu", Some(amount)) => cpu_milli(&amount.0)?,
         ("cpu", None) if is_limit => i128::from(allocatable.cpu_milli),
         (_, Some(amount)) => memory_bytes(&amount.0)? * 1000,

@@ -1,14 +1,19 @@
 //! A container's environment: sources, precedence and `$(VAR)` expansion as upstream has them.
 
+pub(crate) mod expansion;
 pub(super) mod file;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Pod, Service};
+use k8s_openapi::api::core::v1::{Container, EnvFromSource, EnvVar, EnvVarSource, Pod, Service};
 use kontiki_base::resources;
 
+use self::expansion::{Budget, expand, max_string_bytes};
+use self::file::EnvFiles;
 use super::Error;
 use super::downward_api::{PodAddresses, field, resource};
+use crate::cache::references::{ObjectData, ObjectKind, ReferencedObjects};
 use crate::cache::{ObjectCache, parse};
 use crate::node::NodeInfo;
 use crate::pod::PodExt as _;
@@ -21,115 +26,175 @@ pub fn build(
     pod: &Pod,
     container: &Container,
     addresses: &PodAddresses,
+    budget: &mut Budget,
 ) -> Result<Variables, Error> {
-    let services = service_variables(cache, pod);
-    let mut result = BTreeMap::new();
+    let mut builder = Builder {
+        node,
+        pod,
+        container,
+        addresses,
+        objects: ReferencedObjects::new(cache, pod.namespace()),
+        files: EnvFiles::default(),
+        budget,
+        variables: Variables::new(),
+    };
+    // Each source overrides the previous ones.
+    builder.add_services(cache)?;
     for source in container.env_from.iter().flatten() {
-        let prefix = source.prefix.clone().unwrap_or_default();
-        let mut imported = Variables::new();
-        if let Some(reference) = &source.config_map_ref {
-            let Some(data) = config_map(cache, pod, &reference.name, reference.optional)? else {
-                continue;
-            };
-            imported = data;
-        }
-        if let Some(reference) = &source.secret_ref {
-            imported.extend(
-                secret(cache, pod, &reference.name, reference.optional)?.unwrap_or_default(),
-            );
-        }
-        for (key, value) in imported {
-            result.insert(format!("{prefix}{key}"), value);
-        }
+        builder.add_all_keys(source)?;
     }
     for variable in container.env.iter().flatten() {
-        let value = match (&variable.value, &variable.value_from) {
-            (_, Some(source)) => match from_source(node, cache, pod, container, addresses, source)?
+        builder.add_variable(variable)?;
+    }
+    // The OCI runtime would refuse these too, with a message that names no variable, or that may
+    // quote a secret.
+    for (name, value) in &builder.variables {
+        if value.contains('\0') {
+            return Err(Error::NulInVariable(name.clone()));
+        }
+        if name.len() + "=".len() + value.len() > max_string_bytes() {
+            return Err(Error::VariableTooLong(name.clone(), max_string_bytes()));
+        }
+    }
+    Ok(builder.variables)
+}
+
+struct Builder<'a> {
+    node: &'a NodeInfo,
+    pod: &'a Pod,
+    container: &'a Container,
+    addresses: &'a PodAddresses,
+    objects: ReferencedObjects<'a>,
+    files: EnvFiles,
+    budget: &'a mut Budget,
+    variables: Variables,
+}
+
+impl Builder<'_> {
+    fn set(&mut self, name: String, value: String) -> Result<(), Error> {
+        self.budget.charge(name.len() + "=".len() + value.len())?;
+        self.variables.insert(name, value);
+        Ok(())
+    }
+
+    /// Adds Docker-link style variables for the Services in the pod's namespace, and always for the
+    /// Service `kubernetes`.
+    fn add_services(&mut self, cache: &ObjectCache) -> Result<(), Error> {
+        // Some programs behave differently when they find the variables of the Service `kubernetes`.
+        if super::compose::pod_options(self.pod).is_some() {
+            return Ok(());
+        }
+        let all = self.pod.spec().enable_service_links != Some(false);
+        for ((namespace, name), json) in cache.list_json(resources::SERVICES) {
+            let is_api_service = namespace == "default" && name == "kubernetes";
+            if (is_api_service || (all && namespace == self.pod.namespace()))
+                && let Some(service) = parse::<Service>(&json)
             {
-                Some(value) => value,
-                None => continue,
-            },
-            (text, None) => {
-                let lookup = |name: &str| result.get(name).or_else(|| services.get(name)).cloned();
-                expand(text.as_deref().unwrap_or(""), lookup)
+                let mut variables = Variables::new();
+                add_service(&mut variables, &name, &service);
+                variables
+                    .into_iter()
+                    .try_for_each(|(name, value)| self.set(name, value))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_all_keys(&mut self, source: &EnvFromSource) -> Result<(), Error> {
+        let prefix = source.prefix.as_deref().unwrap_or("");
+        let config_map = source
+            .config_map_ref
+            .iter()
+            .map(|it| (ObjectKind::ConfigMap, &it.name, it.optional));
+        let secret = source
+            .secret_ref
+            .iter()
+            .map(|it| (ObjectKind::Secret, &it.name, it.optional));
+        for (kind, name, optional) in config_map.chain(secret) {
+            if let Some(object) = self.object(kind, name, optional)? {
+                for (key, value) in &object.data {
+                    self.set(format!("{prefix}{key}"), text(value))?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn add_variable(&mut self, variable: &EnvVar) -> Result<(), Error> {
+        let value = match &variable.value_from {
+            Some(source) => self.value_from(source)?,
+            None => {
+                let (text, limit) = (variable.value.as_deref().unwrap_or(""), max_string_bytes());
+                let expanded = expand(text, |name| self.variables.get(name), limit);
+                Some(expanded.ok_or_else(|| Error::VariableTooLong(variable.name.clone(), limit))?)
             }
         };
-        result.insert(variable.name.clone(), value);
+        value.map_or(Ok(()), |value| self.set(variable.name.clone(), value))
     }
-    for (name, value) in services {
-        result.entry(name).or_insert(value);
+
+    fn value_from(&mut self, source: &EnvVarSource) -> Result<Option<String>, Error> {
+        if let Some(reference) = &source.field_ref {
+            return Ok(Some(field(
+                self.pod,
+                self.addresses,
+                &reference.field_path,
+            )?));
+        }
+        if let Some(reference) = &source.resource_field_ref {
+            let name = reference.container_name.as_deref();
+            let named = name.and_then(|name| self.pod.container(name));
+            return Ok(Some(resource(
+                self.node,
+                named.unwrap_or(self.container),
+                reference,
+            )?));
+        }
+        if let Some(it) = &source.config_map_key_ref {
+            return self.key(ObjectKind::ConfigMap, &it.name, &it.key, it.optional);
+        }
+        if let Some(it) = &source.secret_key_ref {
+            return self.key(ObjectKind::Secret, &it.name, &it.key, it.optional);
+        }
+        if let Some(reference) = source
+            .file_key_ref
+            .as_ref()
+            .filter(|_| self.node.writes_files)
+        {
+            return self.files.value(self.node, self.pod, reference);
+        }
+        Ok(None)
     }
-    // The OCI runtime would refuse such a value too, with a message that may quote a secret.
-    match result.iter().find(|(_, value)| value.contains('\0')) {
-        Some((name, _)) => Err(Error::NulInVariable(name.clone())),
-        None => Ok(result),
+
+    /// A ConfigMap or Secret; `None` if it is optional and missing.
+    fn object(
+        &mut self,
+        kind: ObjectKind,
+        name: &str,
+        optional: Option<bool>,
+    ) -> Result<Option<Arc<ObjectData>>, Error> {
+        let error = Error::NotFound(kind.lowercase(), name.into());
+        require(self.objects.get(kind, name), optional, error)
+    }
+
+    fn key(
+        &mut self,
+        kind: ObjectKind,
+        name: &str,
+        key: &str,
+        optional: Option<bool>,
+    ) -> Result<Option<String>, Error> {
+        let found = self.object(kind, name, optional)?;
+        let value = found.and_then(|found| found.data.get(key).map(|value| text(value)));
+        let (key, object) = (
+            key.to_owned(),
+            format!("{kind:?} {}/{name}", self.pod.namespace()),
+        );
+        require(value, optional, Error::MissingKey { key, object })
     }
 }
 
-fn from_source(
-    node: &NodeInfo,
-    cache: &ObjectCache,
-    pod: &Pod,
-    container: &Container,
-    addresses: &PodAddresses,
-    source: &EnvVarSource,
-) -> Result<Option<String>, Error> {
-    if let Some(reference) = &source.field_ref {
-        return Ok(Some(field(pod, addresses, &reference.field_path)?));
-    }
-    if let Some(reference) = &source.resource_field_ref {
-        let name = reference.container_name.as_deref();
-        let named = name.and_then(|name| pod.container(name));
-        return Ok(Some(resource(node, named.unwrap_or(container), reference)?));
-    }
-    if let Some(reference) = &source.config_map_key_ref {
-        let data = config_map(cache, pod, &reference.name, reference.optional)?;
-        let object = format!("ConfigMap {}/{}", pod.namespace(), reference.name);
-        return select(data, reference.optional, &reference.key, object);
-    }
-    if let Some(reference) = &source.secret_key_ref {
-        let data = secret(cache, pod, &reference.name, reference.optional)?;
-        let object = format!("Secret {}/{}", pod.namespace(), reference.name);
-        return select(data, reference.optional, &reference.key, object);
-    }
-    if let Some(reference) = source.file_key_ref.as_ref().filter(|_| node.writes_files) {
-        return file::value(node, pod, reference);
-    }
-    Ok(None)
-}
-
-/// The data of a ConfigMap; `None` if it is optional and missing.
-fn config_map(
-    cache: &ObjectCache,
-    pod: &Pod,
-    name: &str,
-    optional: Option<bool>,
-) -> Result<Option<Variables>, Error> {
-    let found: Option<ConfigMap> = cache.get(resources::CONFIG_MAPS, pod.namespace(), name);
-    let data = found.map(|found| found.data.unwrap_or_default());
-    require(data, optional, Error::NotFound("configmap", name.into()))
-}
-
-/// The data of a Secret; `None` if it is optional and missing.
-fn secret(
-    cache: &ObjectCache,
-    pod: &Pod,
-    name: &str,
-    optional: Option<bool>,
-) -> Result<Option<Variables>, Error> {
-    let data = cache.secret_texts(pod.namespace(), name);
-    require(data, optional, Error::NotFound("secret", name.into()))
-}
-
-fn select(
-    data: Option<Variables>,
-    optional: Option<bool>,
-    key: &str,
-    object: String,
-) -> Result<Option<String>, Error> {
-    let value = data.and_then(|mut data| data.remove(key));
-    let key = key.to_owned();
-    require(value, optional, Error::MissingKey { key, object })
+fn text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn require<T>(found: Option<T>, optional: Option<bool>, error: Error) -> Result<Option<T>, Error> {
@@ -137,52 +202,6 @@ fn require<T>(found: Option<T>, optional: Option<bool>, error: Error) -> Result<
         None if optional != Some(true) => Err(error),
         found => Ok(found),
     }
-}
-
-/// `$(NAME)` becomes the value of a known variable, `$$` one dollar; anything else stays.
-pub fn expand(text: &str, lookup: impl Fn(&str) -> Option<String>) -> String {
-    let mut result = String::with_capacity(text.len());
-    let mut rest = text;
-    while let Some(at) = rest.find('$') {
-        result.push_str(&rest[..at]);
-        rest = &rest[at + 1..];
-        if let Some(after) = rest.strip_prefix('$') {
-            result.push('$');
-            rest = after;
-        } else if let Some((name, after)) = rest
-            .strip_prefix('(')
-            .and_then(|inner| inner.split_once(')'))
-        {
-            match lookup(name) {
-                Some(value) => result.push_str(&value),
-                None => result.push_str(&format!("$({name})")),
-            }
-            rest = after;
-        } else {
-            result.push('$');
-        }
-    }
-    result.push_str(rest);
-    result
-}
-
-/// Docker-link style variables for the Services in the pod's namespace, and always for the Service `kubernetes`.
-fn service_variables(cache: &ObjectCache, pod: &Pod) -> BTreeMap<String, String> {
-    let all = pod.spec().enable_service_links != Some(false);
-    let mut variables = BTreeMap::new();
-    // Some programs behave differently when they find the variables of the Service `kubernetes`.
-    if super::compose::pod_options(pod).is_some() {
-        return variables;
-    }
-    for ((namespace, name), json) in cache.list_json(resources::SERVICES) {
-        let is_api_service = namespace == "default" && name == "kubernetes";
-        if (is_api_service || (all && namespace == pod.namespace()))
-            && let Some(service) = parse::<Service>(&json)
-        {
-            add_service(&mut variables, &name, &service);
-        }
-    }
-    variables
 }
 
 fn add_service(variables: &mut BTreeMap<String, String>, name: &str, service: &Service) {
@@ -217,22 +236,81 @@ fn add_service(variables: &mut BTreeMap<String, String>, name: &str, service: &S
 
 #[cfg(test)]
 mod tests {
-    use super::expand;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::testing::{change, default_node_info};
+
+    /// The environment of one of `n_containers` equal containers.
+    fn environment(container: &Value, n_containers: usize) -> Result<Variables, Error> {
+        let service = json!({"spec": {"clusterIP": "10.96.0.5", "ports": [{"port": 80}]}});
+        let small = json!({"data": {"WEB_PORT": "map", "A": "map"}, "binaryData": {"B": "AA=="}});
+        let large = json!({"data": {"LARGE": "x".repeat(max_string_bytes())}});
+        let cache = ObjectCache::default();
+        cache.apply(
+            true,
+            vec![
+                change(resources::SERVICES, "red", "web", "", &service),
+                change(resources::CONFIG_MAPS, "red", "small", "", &small),
+                change(resources::CONFIG_MAPS, "red", "large", "", &large),
+            ],
+        );
+        let spec = json!({"containers": vec![container; n_containers]});
+        let pod = json!({"metadata": {"namespace": "red"}, "spec": spec});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        let (node, container) = (default_node_info(), &pod.spec().containers[0]);
+        let addresses = PodAddresses {
+            pod_ip: None,
+            pod_ipv6: None,
+            host_ip: node.ip(),
+            host_ipv6: None,
+        };
+        build(
+            &node,
+            &cache,
+            &pod,
+            container,
+            &addresses,
+            &mut Budget::new(&pod, container),
+        )
+    }
 
     #[test]
-    fn expansion_follows_upstreams_table() {
-        let lookup = |name: &str| (name == "VAR_A").then(|| "A".to_owned());
-        for (text, expected) in [
-            ("$(VAR_A)", "A"),
-            ("___$(VAR_A)___", "___A___"),
-            ("$(VAR_B)", "$(VAR_B)"),
-            ("$$(VAR_A)", "$(VAR_A)"),
-            ("$$$(VAR_A)", "$A"),
-            ("$VAR_A", "$VAR_A"),
-            ("f$(VAR_A", "f$(VAR_A"),
-            ("cost $", "cost $"),
-        ] {
-            assert_eq!(expand(text, lookup), expected, "{text}");
+    fn env_overrides_env_from_which_overrides_services() {
+        let container = json!({
+            "envFrom": [{"configMapRef": {"name": "small"}}, {"configMapRef": {"name": "large"}}],
+            "env": [
+                {"name": "A", "value": "$(A) $(WEB_PORT) $(WEB_SERVICE_HOST) $(B)"},
+                {"name": "LARGE"},
+            ],
+        });
+        let variables = environment(&container, 1).unwrap();
+        assert_eq!(variables["A"], "map map 10.96.0.5 $(B)");
+        assert_eq!(variables["LARGE"], "");
+    }
+
+    #[test]
+    fn variable_that_the_kernel_would_refuse_is_named() {
+        let double = json!({"name": "V", "value": "x$(V)$(V)"});
+        let doubling = json!({"env": vec![double; 64]});
+        let imported = json!({"envFrom": [{"configMapRef": {"name": "large"}}]});
+        for (container, expected) in [(doubling, "V"), (imported, "LARGE")] {
+            let error = environment(&container, 1).unwrap_err();
+            assert!(
+                matches!(&error, Error::VariableTooLong(name, _) if name == expected),
+                "{error}"
+            );
         }
+    }
+
+    #[test]
+    fn containers_share_the_limit_of_their_pod() {
+        let container = json!({"env": [{"name": "V", "value": "x".repeat(100_000)}]});
+        assert!(environment(&container, 100).is_ok());
+        let error = environment(&container, 200).unwrap_err();
+        assert!(
+            matches!(error, Error::EnvironmentTooLarge(83_886)),
+            "{error}"
+        );
     }
 }

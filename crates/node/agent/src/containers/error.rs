@@ -22,6 +22,21 @@ pub enum Error {
     ParseEnvFile(String, #[source] SyntaxError),
     #[error("the value of the environment variable {0:?} contains a NUL byte")]
     NulInVariable(String),
+    #[error(
+        "the environment variable {0:?} exceeds the kernel's limit of {1} bytes; put its value into a file"
+    )]
+    VariableTooLong(String, usize),
+    #[error("an argument exceeds the kernel's limit of {0} bytes; put it into a file")]
+    ArgumentTooLong(usize),
+    #[error(
+        "the container's environment variables and arguments exceed {0} bytes; put large values \
+         into files, or set enableServiceLinks to false if the namespace has many Services"
+    )]
+    EnvironmentTooLarge(usize),
+    #[error("the container's fileKeyRefs read more than {0} bytes together; use smaller files")]
+    EnvFilesTooLarge(usize),
+    #[error("a subPathExpr expands to more than {0} bytes")]
+    SubPathTooLong(usize),
     #[error("missing value for {0}")]
     MissingSubPathVariables(String),
     #[error("volume {0:?} cannot be mounted at the container's root directory")]
@@ -46,6 +61,15 @@ pub enum Error {
          cannot verify user is non-root {container}"
     )]
     NonNumericUser { user: String, container: String },
+    #[error(
+        "container has runAsNonRoot and image has invalid user ({user}), \
+         a user ID must be at most 2147483647 {container}"
+    )]
+    InvalidUser { user: String, container: String },
+    #[error(
+        "the AppArmor profile {0:?} confines nothing; use the type Unconfined instead of Localhost"
+    )]
+    UnconfinedAppArmor(String),
     #[error("cannot load seccomp profile {0:?}: {1}")]
     Seccomp(PathBuf, #[source] io::Error),
     #[error(transparent)]

@@ -10,7 +10,7 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume, VolumeDevice};
 use kontiki_runtime::{ContainerSpec, Device, ImageMount, Mount, RecursiveReadOnly};
 use nix::sys::statvfs::{FsFlags, statvfs};
 
-use super::env::expand;
+use super::env::expansion::expand;
 use super::spec::{message_file, message_path};
 use super::{Error, recursive_read_only, security};
 use crate::files::with_path;
@@ -84,13 +84,17 @@ fn expand_sub_path(
     lookup: impl Fn(&str) -> Option<String>,
 ) -> Result<String, Error> {
     let missing = RefCell::new(BTreeSet::new());
-    let expanded = expand(expression, |name| {
+    let lookup = |name: &str| {
         let value = lookup(name).filter(|value| !value.is_empty());
         if value.is_none() {
             missing.borrow_mut().insert(name.to_owned());
         }
         value
-    });
+    };
+    let limit = nix::libc::PATH_MAX as usize;
+    let expanded = expand(expression, lookup, limit).ok_or(Error::SubPathTooLong(limit))?;
+    // Validation has only seen the expression, and the engine resolves the paths in image volumes.
+    sub_path::check(&expanded)?;
     let missing = Vec::from_iter(missing.into_inner());
     if missing.is_empty() {
         Ok(expanded)
@@ -238,6 +242,8 @@ mod tests {
         assert_eq!(expanded, "web/$(X)");
         let error = expand_sub_path("$(UNSET)/$(POD)/$(EMPTY)", lookup).unwrap_err();
         assert_eq!(error.to_string(), "missing value for EMPTY, UNSET");
+        assert!(expand_sub_path("$(V)/a", |_| Some("..".to_owned())).is_err());
+        assert!(expand_sub_path("$(V)$(V)", |_| Some("a".repeat(3000))).is_err());
     }
 
     #[test]

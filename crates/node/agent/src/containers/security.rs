@@ -40,12 +40,22 @@ pub fn apply(
     }
     spec.apparmor = match own.app_armor_profile.or(pod_level.app_armor_profile) {
         Some(profile) if profile.type_ == "Localhost" => {
-            profile.localhost_profile.unwrap_or_default()
+            localhost_apparmor(profile.localhost_profile.unwrap_or_default())?
         }
         Some(profile) if profile.type_ == "Unconfined" => "unconfined".into(),
         _ => String::new(),
     };
     Ok(())
+}
+
+/// Pod Security allows any `Localhost` profile, but the engine passes its name to the kernel, for
+/// which `unconfined` means none, also within a namespace or a stack of profiles.
+fn localhost_apparmor(name: String) -> Result<String, Error> {
+    let is_separator = |c: char| !c.is_ascii_alphanumeric() && !matches!(c, '-' | '_' | '.');
+    if name.split(is_separator).any(|part| part == "unconfined") {
+        return Err(Error::UnconfinedAppArmor(name));
+    }
+    Ok(name)
 }
 
 /// The parts of an SELinux label that options set.
@@ -107,6 +117,12 @@ fn user(
             None if !is_number => {
                 let user = image_user.to_owned();
                 return Err(Error::NonNumericUser { user, container });
+            }
+            // The engine takes a number beyond 64 bits for a name. A smaller one that `/etc/passwd`
+            // lists is cut to 32 bits, so that 4294967296 is root.
+            None if image_user.parse::<i32>().is_err() => {
+                let user = image_user.to_owned();
+                return Err(Error::InvalidUser { user, container });
             }
             _ => {}
         }
@@ -197,7 +213,24 @@ mod tests {
         assert!(user(strict(), "0:5").is_err());
         assert!(user(strict(), "00").is_err());
         assert!(user(strict(), "nginx").unwrap_err().contains("non-numeric"));
-        assert_eq!(user(strict(), "101").unwrap(), None);
+        for valid in ["101", "0101:0", "2147483647"] {
+            assert_eq!(user(strict(), valid).unwrap(), None);
+        }
+        for invalid in [
+            "2147483648",
+            "4294967296",
+            "4294967296:5",
+            "99999999999999999999",
+        ] {
+            assert!(
+                user(strict(), invalid)
+                    .unwrap_err()
+                    .contains("invalid user")
+            );
+        }
+        for zero in ["+0", "-0", " 0", ":5"] {
+            assert!(user(strict(), zero).is_err(), "{zero}");
+        }
         let as_root = json!({"runAsNonRoot": true, "runAsUser": 0});
         let error = user(as_root, "101").unwrap_err();
         assert!(error.contains("breaks non-root"));
@@ -207,5 +240,20 @@ mod tests {
             "nginx:7"
         );
         assert_eq!(user(group, "").unwrap().unwrap(), "0:7");
+    }
+
+    #[test]
+    fn localhost_profile_cannot_turn_apparmor_off() {
+        for name in [
+            "unconfined",
+            ":ns:unconfined",
+            "unconfined//&unconfined",
+            "unconfined\0",
+        ] {
+            assert!(localhost_apparmor(name.into()).is_err(), "{name}");
+        }
+        for name in ["k8s-nginx", "/usr/sbin/nginx", "almost-unconfined"] {
+            assert_eq!(localhost_apparmor(name.into()).unwrap(), name);
+        }
     }
 }

@@ -8,7 +8,8 @@ use kontiki_runtime::images::PAUSE_IMAGE;
 use kontiki_runtime::{ContainerResources, ContainerSpec, Image, Namespace, labels};
 
 use super::downward_api::PodAddresses;
-use super::env::{build, expand};
+use super::env::build;
+use super::env::expansion::Budget;
 use super::{
     Error, compose, container_resources, etc_files, mounts, recursive_read_only, security, sysctls,
 };
@@ -101,14 +102,23 @@ pub fn container(
     image: &Image,
     can_recurse: bool,
 ) -> Result<ContainerSpec, Error> {
-    let env = build(&volumes.node, &volumes.cache, pod, container, addresses)?;
+    let mut budget = Budget::new(pod, container);
+    let env = build(
+        &volumes.node,
+        &volumes.cache,
+        pod,
+        container,
+        addresses,
+        &mut budget,
+    )?;
     let plugin_devices = ContainerDevices::read(&volumes.node, pod, &container.name);
     let env = plugin_devices.with_env(env);
     let lookup = |name: &str| env.get(name).cloned();
-    let expanded = |words: &Option<Vec<String>>| {
-        let words = words.as_ref().filter(|words| !words.is_empty())?;
-        let words = words.iter().map(|word| expand(word, lookup));
-        Some(words.collect::<Vec<_>>())
+    let mut expanded = |words: &Option<Vec<String>>| {
+        let words = words.as_ref().filter(|words| !words.is_empty());
+        words
+            .map(|words| budget.expand_words(words, lookup))
+            .transpose()
     };
     let host_or_sandbox = |is_host: bool| {
         if is_host {
@@ -123,8 +133,8 @@ pub fn container(
         name: name(pod, &container.name, attempt),
         image: image.id.clone(),
         labels: container_labels(&volumes.node, pod, container, attempt, image, can_recurse),
-        entrypoint: expanded(&container.command),
-        cmd: expanded(&container.args),
+        entrypoint: expanded(&container.command)?,
+        cmd: expanded(&container.args)?,
         env: env
             .iter()
             .map(|(name, value)| format!("{name}={value}"))

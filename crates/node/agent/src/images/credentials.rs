@@ -81,7 +81,9 @@ pub fn from_pull_secrets(
 ) -> (Vec<RegistryAuth>, Vec<String>) {
     let repository = image.repository();
     let (mut found, mut missing) = (Vec::new(), Vec::new());
-    for named in pod.spec().image_pull_secrets.iter().flatten() {
+    let mut seen = std::collections::BTreeSet::new();
+    let secrets = pod.spec().image_pull_secrets.iter().flatten();
+    for named in secrets.filter(|named| seen.insert(&named.name)) {
         let secret: Option<Secret> = cache.get(resources::SECRETS, pod.namespace(), &named.name);
         match secret {
             Some(secret) => {

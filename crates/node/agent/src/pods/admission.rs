@@ -5,7 +5,7 @@
 
 mod preemption;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node as NodeObject, Pod, Sysctl, Taint};
@@ -23,6 +23,7 @@ use crate::machine;
 use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 use crate::pod::{PodExt as _, is_critical, is_static};
+use crate::pods::limits;
 
 /// Sysctls that a pod may set without affecting other pods (upstream `SafeSysctlAllowlist`).
 const SAFE_SYSCTLS: &[&str] = &[
@@ -98,9 +99,13 @@ pub struct PodAdmitter {
 
 /// Whether a pod has neither been started nor been deleted.
 pub fn is_new(pod: &Pod) -> bool {
-    let status = pod.status.as_ref();
-    let is_started = status.is_some_and(|status| status.start_time.is_some());
-    !is_started && pod.metadata.deletion_timestamp.is_none()
+    !has_started(pod) && pod.metadata.deletion_timestamp.is_none()
+}
+
+fn has_started(pod: &Pod) -> bool {
+    pod.status
+        .as_ref()
+        .is_some_and(|status| status.start_time.is_some())
 }
 
 impl PodAdmitter {
@@ -123,6 +128,10 @@ impl PodAdmitter {
     /// Allocates resources to a pod, or rejects it. A terminating pod keeps its allocation until it has stopped.
     pub fn admit(&self, pod: &Pod) -> Result<(), Rejection> {
         let mut allocations = self.allocated.lock();
+        // Unlike the other checks, this one also applies to a pod that is already being deleted.
+        if !has_started(pod) {
+            limits::check(pod).map_err(|it| Rejection::new(limits::REASON, it.to_string()))?;
+        }
         if is_new(pod) {
             self.check_node_features(pod)?;
             if let Some(shortfall) =
@@ -145,7 +154,7 @@ impl PodAdmitter {
 
     /// The resources to free by preemption for a critical pod that passes all other checks.
     pub fn insufficient_for_critical(&self, pod: &Pod) -> Vec<InsufficientResource> {
-        if !is_critical(pod) || !is_new(pod) {
+        if !is_critical(pod) || !is_new(pod) || limits::check(pod).is_err() {
             return Vec::new();
         }
         let allocations = self.allocated.lock();
@@ -336,9 +345,22 @@ fn check_host_ports<'a>(
     others: impl Iterator<Item = &'a AllocatedResources>,
     pod: &Pod,
 ) -> Result<(), Rejection> {
-    let ports = host_ports(pod.spec());
-    let mut allocated = others.flat_map(|allocated| &allocated.ports);
-    if allocated.any(|allocated| ports.iter().any(|port| port.conflicts(allocated))) {
+    let ports = BTreeSet::from_iter(host_ports(pod.spec()));
+    // A pod can have thousands of ports, so only those are compared that can conflict: the ones
+    // with the same address, with all addresses, and with the first address.
+    let is_wanted = |taken: &HostPort| {
+        [taken.ip.as_str(), "0.0.0.0", ""].into_iter().any(|ip| {
+            let first = HostPort {
+                ip: ip.to_owned(),
+                ..taken.clone()
+            };
+            ports
+                .range(first..)
+                .next()
+                .is_some_and(|port| port.conflicts(taken))
+        })
+    };
+    if !ports.is_empty() && others.flat_map(|allocated| &allocated.ports).any(is_wanted) {
         let message = "node(s) didn't have free ports for the requested pod ports";
         return Err(Rejection::predicate("NodePorts", message));
     }
@@ -482,5 +504,25 @@ mod tests {
         let on_host = json!({"containers": [], "hostNetwork": true});
         let shared = message("net.core.somaxconn", on_host).unwrap();
         assert!(shared.contains("host net"));
+    }
+
+    #[test]
+    fn host_ports_conflict_by_address() {
+        let with_ports = |ips: &[&str]| {
+            let port = |ip| json!({"hostPort": 80, "containerPort": 80, "hostIP": ip});
+            let ports = Vec::from_iter(ips.iter().map(port));
+            pod("p", &json!({"containers": [{"name": "c", "ports": ports}]}))
+        };
+        for (taken, wanted, is_free) in [
+            ("10.0.0.2", &["10.0.0.1", "10.0.0.3"][..], true),
+            ("10.0.0.2", &["10.0.0.1", "10.0.0.2"], false),
+            ("10.0.0.2", &["0.0.0.0", "10.0.0.1"], false),
+            ("0.0.0.0", &["10.0.0.1"], false),
+        ] {
+            let mut allocations = BTreeMap::new();
+            allocate(&mut allocations, &with_ports(&[taken]));
+            let checked = check_host_ports(allocations.values(), &with_ports(wanted));
+            assert_eq!(checked.is_ok(), is_free, "{taken} {wanted:?}");
+        }
     }
 }

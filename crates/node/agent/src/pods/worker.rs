@@ -39,6 +39,7 @@ use bytes::Bytes;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
 use kontiki_apimachinery::pod::{HasPhase as _, PodPhase};
 use kontiki_apimachinery::time;
+use kontiki_base::limits::OBJECT_BYTES;
 use kontiki_proto::node::PodStatusUpdate;
 use kontiki_runtime::{Error as RuntimeError, Runtime};
 
@@ -492,6 +493,15 @@ impl Worker {
             return;
         }
         let status_json = match serde_json::to_vec(&self.last) {
+            // No replica would store it, and it could exceed the limit of a message, which ends the
+            // session. An empty status changes nothing.
+            Ok(json) if json.len() > OBJECT_BYTES => {
+                let message = format!(
+                    "The pod's status is outdated, because it would exceed {OBJECT_BYTES} bytes"
+                );
+                self.record_warning(None, "FailedStatusUpdate", &message);
+                Bytes::new()
+            }
             Ok(json) => Bytes::from(json),
             Err(error) => {
                 tracing::error!(%error, "failed to serialize a pod status");

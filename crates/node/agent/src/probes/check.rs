@@ -1,12 +1,14 @@
 //! Executes a probe or a lifecycle hook once: a command, an HTTP request, a TCP connection or a gRPC health check.
 
-use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Probe};
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Container, ExecAction, LifecycleHandler, Pod, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_runtime::{ExecResult, Runtime};
 use tokio::net::TcpStream;
 
 use super::{Error, ProbeTarget, grpc, http};
-use crate::containers::env::expand;
+use crate::containers::env::expansion::Budget;
 use crate::node::NodeInfo;
 
 /// Runs a probe once. A success may come with a warning.
@@ -14,7 +16,7 @@ pub async fn probe_once(target: &ProbeTarget, probe: &Probe) -> Result<Option<St
     let (node, runtime, container) = (&target.node, &target.runtime, &target.container);
     let (container_id, pod_ip) = (&target.container_id, &target.pod_ip);
     if let Some(action) = &probe.exec {
-        let argv = probe_command(container, action);
+        let argv = probe_command(&target.pod, container, action)?;
         check_exit(runtime.probe(container_id, &argv).await?)?;
         return Ok(None);
     }
@@ -60,14 +62,19 @@ pub async fn hook(
 
 /// The command of a probe, with `$(VAR)` expanded. Like a kubelet, this knows only the literal values in `env`: a variable with
 /// `valueFrom` is empty, and one from `envFrom` is unknown. Commands of hooks are not expanded.
-fn probe_command(container: &Container, action: &ExecAction) -> Vec<String> {
-    let lookup = |name: &str| {
-        let mut variables = container.env.iter().flatten();
-        let variable = variables.rfind(|variable| variable.name == name)?;
-        Some(variable.value.clone().unwrap_or_default())
-    };
-    let words = action.command.iter().flatten();
-    words.map(|word| expand(word, lookup)).collect()
+fn probe_command(
+    pod: &Pod,
+    container: &Container,
+    action: &ExecAction,
+) -> Result<Vec<String>, Error> {
+    let variables = container.env.iter().flatten();
+    let variables: BTreeMap<&str, &str> = variables
+        .map(|it| (it.name.as_str(), it.value.as_deref().unwrap_or("")))
+        .collect();
+    let words = action.command.as_deref().unwrap_or_default();
+    Budget::new(pod, container)
+        .expand_words(words, |name| variables.get(name).copied())
+        .map_err(Error::Command)
 }
 
 fn check_exit(result: ExecResult) -> Result<(), Error> {
@@ -128,9 +135,10 @@ mod tests {
         ]});
         let action = json!({"command": ["$(FILE)", "<$(IP)>", "$(date)", "$$(FILE)"]});
         let argv = probe_command(
+            &Pod::default(),
             &from_value(container).unwrap(),
             &from_value(action).unwrap(),
         );
-        assert_eq!(argv, ["/new", "<>", "$(date)", "$(FILE)"]);
+        assert_eq!(argv.unwrap(), ["/new", "<>", "$(date)", "$(FILE)"]);
     }
 }

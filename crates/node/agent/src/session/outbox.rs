@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 const MAX_EVENTS: usize = 512;
 const BATCH_PODS: usize = 200;
-/// A batch is closed when its statuses reach this size. The last one may be as large as any object.
+/// A batch is closed when its statuses and events reach this size. The last one may be as large as any object.
 const BATCH_BYTES: usize = RPC_MESSAGE_BYTES / 4;
 const BATCH_EVENTS: usize = 100;
 /// The maximum number of batches that are sent but not yet committed.
@@ -142,7 +142,12 @@ impl Outbox {
                 pods.push(update);
             }
         }
-        let n_events = inner.events.len().min(BATCH_EVENTS);
+        let fitting = inner.events.iter().take(BATCH_EVENTS).take_while(|json| {
+            let has_room = size_bytes < BATCH_BYTES;
+            size_bytes += json.len();
+            has_room
+        });
+        let n_events = fitting.count();
         let events_json = inner.events.drain(..n_events).collect();
         let node_status_json = inner.node.take();
         let batch = StatusBatch {
@@ -267,8 +272,13 @@ mod tests {
                 ..status
             });
         }
-        assert_eq!(outbox.take().unwrap().pods.len(), 2);
-        assert_eq!(outbox.take().unwrap().pods.len(), 1);
+        for _ in 0..3 {
+            outbox.put_event(Bytes::from(vec![b' '; BATCH_BYTES / 2]));
+        }
+        for expected in [(2, 0), (1, 1), (0, 2)] {
+            let batch = outbox.take().unwrap();
+            assert_eq!((batch.pods.len(), batch.events_json.len()), expected);
+        }
     }
 
     #[test]

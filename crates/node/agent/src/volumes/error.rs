@@ -28,6 +28,11 @@ pub enum Error {
     NotFound(&'static str, String),
     #[error("{0} \"{1}\" references non-existent key: {2}")]
     MissingKey(&'static str, String, String),
+    #[error(
+        "the pod's volumes would take over {0} MiB more than its ConfigMaps and Secrets; \
+         mount one volume several times instead of repeating an object, or select keys with `items`"
+    )]
+    ProjectionTooLarge(usize),
     #[error("no container {0:?}")]
     UnknownContainer(String),
     #[error("this kind of volume is not supported")]

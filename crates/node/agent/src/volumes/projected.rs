@@ -1,60 +1,31 @@
 //! The files of volumes that project API objects: ConfigMaps, Secrets, tokens, certificates and the downward API.
 
-use std::collections::BTreeMap;
+use std::path::Path;
 
 use k8s_openapi::api::core::v1::{
-    ConfigMap, DownwardAPIVolumeFile, KeyToPath, Pod, Secret, ServiceAccountTokenProjection,
-    Volume, VolumeProjection,
+    DownwardAPIVolumeFile, KeyToPath, Pod, ServiceAccountTokenProjection, Volume, VolumeProjection,
 };
-use kontiki_base::resources;
 
 use super::Error;
 use super::atomic_writer::{File, Files};
+use crate::cache::references::{ObjectKind, ReferencedObjects};
 use crate::containers::downward_api::{PodAddresses, field, resource};
-use crate::pod::{PodExt as _, entries};
+use crate::pod::PodExt as _;
 use crate::volumes::VolumeManager;
 use crate::volumes::pod_certificates::Credential;
 
 const DEFAULT_MODE: i32 = 0o644;
 /// The mode of tokens that only one user or group may read.
 const PRIVATE_MODE: u32 = 0o600;
+/// How much larger the volumes of a pod may be than one copy of each of its ConfigMaps and Secrets.
+/// A pod could otherwise project one value of 1 MiB to 30,000 paths.
+const MAX_EXTRA_BYTES: usize = 32 << 20;
+/// What a file or directory counts as besides its content: a block, or a page of a tmpfs.
+const ENTRY_BYTES: usize = 4096;
 
-pub fn files(
-    volumes: &VolumeManager,
-    pod: &Pod,
-    addresses: &PodAddresses,
-    volume: &Volume,
-) -> Result<Files, Error> {
-    let start = |mode: Option<i32>| Projection {
-        volumes,
-        pod,
-        addresses,
-        mode: mode.unwrap_or(DEFAULT_MODE),
-        files: Files::new(),
-    };
-    let projection = if let Some(source) = &volume.config_map {
-        let mut projection = start(source.default_mode);
-        projection.add_config_map(&source.name, source.items.as_deref(), source.optional)?;
-        projection
-    } else if let Some(source) = &volume.secret {
-        let mut projection = start(source.default_mode);
-        let name = source.secret_name.as_deref().unwrap_or_default();
-        projection.add_secret(name, source.items.as_deref(), source.optional)?;
-        projection
-    } else if let Some(source) = &volume.downward_api {
-        let mut projection = start(source.default_mode);
-        projection.add_fields(source.items.as_deref())?;
-        projection
-    } else if let Some(source) = &volume.projected {
-        let mut projection = start(source.default_mode);
-        for source in source.sources.iter().flatten() {
-            projection.add(&volume.name, source)?;
-        }
-        projection
-    } else {
-        return Err(Error::UnsupportedVolume);
-    };
-    Ok(projection.files)
+/// The space that a file takes, with the directories in its path.
+pub(super) fn size_on_disk(path: &str, content: &[u8]) -> usize {
+    Path::new(path).components().count() * ENTRY_BYTES + content.len()
 }
 
 /// The sources of one type in the projected volumes that a pod uses, with the name of their volume.
@@ -76,22 +47,87 @@ pub(super) fn sources<T>(
     found.into_iter()
 }
 
-/// Collects the files of a volume.
-struct Projection<'a> {
+/// Collects the files of a pod's volumes, one volume after the other.
+pub struct Projection<'a> {
     volumes: &'a VolumeManager,
     pod: &'a Pod,
     addresses: &'a PodAddresses,
+    objects: ReferencedObjects<'a>,
+    /// See [`only_user`].
+    user: Option<u32>,
+    /// For all volumes together. A file stays counted if another one replaces it.
+    bytes_left: usize,
+    /// The default mode and the files of the current volume.
     mode: i32,
     files: Files,
 }
 
-impl Projection<'_> {
+impl<'a> Projection<'a> {
+    pub fn new(volumes: &'a VolumeManager, pod: &'a Pod, addresses: &'a PodAddresses) -> Self {
+        Self {
+            volumes,
+            pod,
+            addresses,
+            objects: ReferencedObjects::new(&volumes.cache, pod.namespace()),
+            user: only_user(pod),
+            bytes_left: MAX_EXTRA_BYTES,
+            mode: DEFAULT_MODE,
+            files: Files::new(),
+        }
+    }
+
+    pub fn files(&mut self, volume: &Volume) -> Result<Files, Error> {
+        let added = self.add_volume(volume);
+        let files = std::mem::take(&mut self.files);
+        added.map(|()| files)
+    }
+
+    fn add_volume(&mut self, volume: &Volume) -> Result<(), Error> {
+        if let Some(source) = &volume.config_map {
+            self.mode = source.default_mode.unwrap_or(DEFAULT_MODE);
+            self.add_object(
+                ObjectKind::ConfigMap,
+                &source.name,
+                source.items.as_deref(),
+                source.optional,
+            )
+        } else if let Some(source) = &volume.secret {
+            self.mode = source.default_mode.unwrap_or(DEFAULT_MODE);
+            let name = source.secret_name.as_deref().unwrap_or_default();
+            self.add_object(
+                ObjectKind::Secret,
+                name,
+                source.items.as_deref(),
+                source.optional,
+            )
+        } else if let Some(source) = &volume.downward_api {
+            self.mode = source.default_mode.unwrap_or(DEFAULT_MODE);
+            self.add_fields(source.items.as_deref())
+        } else if let Some(source) = &volume.projected {
+            self.mode = source.default_mode.unwrap_or(DEFAULT_MODE);
+            let mut sources = source.sources.iter().flatten();
+            sources.try_for_each(|source| self.add(&volume.name, source))
+        } else {
+            Err(Error::UnsupportedVolume)
+        }
+    }
+
     fn add(&mut self, volume: &str, source: &VolumeProjection) -> Result<(), Error> {
         if let Some(map) = &source.config_map {
-            self.add_config_map(&map.name, map.items.as_deref(), map.optional)?;
+            self.add_object(
+                ObjectKind::ConfigMap,
+                &map.name,
+                map.items.as_deref(),
+                map.optional,
+            )?;
         }
         if let Some(secret) = &source.secret {
-            self.add_secret(&secret.name, secret.items.as_deref(), secret.optional)?;
+            self.add_object(
+                ObjectKind::Secret,
+                &secret.name,
+                secret.items.as_deref(),
+                secret.optional,
+            )?;
         }
         if let Some(fields) = &source.downward_api {
             self.add_fields(fields.items.as_deref())?;
@@ -100,7 +136,7 @@ impl Projection<'_> {
             self.add_token(token)?;
         }
         if let Some(bundle) = &source.cluster_trust_bundle {
-            self.insert_private(&bundle.path, self.volumes.trust_bundles.get(bundle)?);
+            self.insert_private(&bundle.path, self.volumes.trust_bundles.get(bundle)?)?;
         }
         if let Some(certificate) = &source.pod_certificate {
             let Credential { key, chain, .. } =
@@ -113,79 +149,72 @@ impl Projection<'_> {
                 (&certificate.certificate_chain_path, chain),
             ] {
                 if let Some(path) = path.as_deref().filter(|path| !path.is_empty()) {
-                    self.insert_private(path, content);
+                    self.insert_private(path, content)?;
                 }
             }
         }
         Ok(())
     }
 
-    fn add_config_map(
-        &mut self,
-        name: &str,
-        items: Option<&[KeyToPath]>,
-        optional: Option<bool>,
-    ) -> Result<(), Error> {
-        let (cache, namespace) = (&self.volumes.cache, self.pod.namespace());
-        let map: Option<ConfigMap> = cache.get(resources::CONFIG_MAPS, namespace, name);
-        let data = map.as_ref().map(|map| {
-            let texts = entries(map.data.as_ref()).map(|(key, text)| (&**key, text.as_bytes()));
-            let binary = entries(map.binary_data.as_ref()).map(|(key, bytes)| (&**key, &*bytes.0));
-            texts.chain(binary).collect()
-        });
-        self.select(data, items, optional, "configmap", name)
-    }
-
-    fn add_secret(
-        &mut self,
-        name: &str,
-        items: Option<&[KeyToPath]>,
-        optional: Option<bool>,
-    ) -> Result<(), Error> {
-        let namespace = self.pod.namespace();
-        let secret: Option<Secret> = self.volumes.cache.get(resources::SECRETS, namespace, name);
-        let data = secret.as_ref().map(|secret| {
-            entries(secret.data.as_ref())
-                .map(|(key, bytes)| (&**key, &*bytes.0))
-                .collect()
-        });
-        self.select(data, items, optional, "secret", name)
-    }
-
     /// Adds all keys of an object as files, or the listed ones at their paths.
-    fn select(
+    fn add_object(
         &mut self,
-        data: Option<BTreeMap<&str, &[u8]>>,
+        kind: ObjectKind,
+        name: &str,
         items: Option<&[KeyToPath]>,
         optional: Option<bool>,
-        kind: &'static str,
-        name: &str,
     ) -> Result<(), Error> {
         let is_optional = optional == Some(true);
-        let data = match data {
-            Some(data) => data,
+        let is_first_use = !self.objects.contains(kind, name);
+        let object = match self.objects.get(kind, name) {
+            Some(object) => object,
             None if is_optional => return Ok(()),
-            None => return Err(Error::NotFound(kind, name.to_owned())),
+            None => return Err(Error::NotFound(kind.lowercase(), name.to_owned())),
         };
+        if is_first_use {
+            self.bytes_left += object
+                .all()
+                .map(|(key, bytes)| size_on_disk(key, bytes))
+                .sum::<usize>();
+        }
         let Some(items) = items.filter(|items| !items.is_empty()) else {
-            for (key, bytes) in data {
-                self.insert(key, None, bytes);
-            }
-            return Ok(());
+            return object
+                .all()
+                .try_for_each(|(key, bytes)| self.insert(key, None, bytes.clone()));
         };
-        for item in items {
-            match data.get(item.key.as_str()) {
-                Some(bytes) => self.insert(&item.path, item.mode, *bytes),
+        for KeyToPath {
+            key, path, mode, ..
+        } in items
+        {
+            match object.data.get(key).or(object.binary_data.get(key)) {
+                Some(bytes) => self.insert(path, *mode, bytes.clone())?,
                 None if is_optional => {}
-                None => return Err(Error::MissingKey(kind, name.to_owned(), item.key.clone())),
+                None => {
+                    return Err(Error::MissingKey(
+                        kind.lowercase(),
+                        name.to_owned(),
+                        key.clone(),
+                    ));
+                }
             }
         }
         Ok(())
     }
 
-    fn insert(&mut self, path: &str, mode: Option<i32>, bytes: impl Into<Vec<u8>>) {
-        let mode = mode.unwrap_or(self.mode) as u32;
-        self.files.insert(path.to_owned(), File::new(bytes, mode));
+    fn insert(
+        &mut self,
+        path: &str,
+        mode: Option<i32>,
+        bytes: impl Into<Vec<u8>>,
+    ) -> Result<(), Error> {
+        self.insert_file(path, File::new(bytes, mode.unwrap_or(self.mode) as u32))
+    }
+
+    fn insert_file(&mut self, path: &str, file: File) -> Result<(), Error> {
+        let left = self.bytes_left.checked_sub(size_on_disk(path, &file.bytes));
+        self.bytes_left = left.ok_or(Error::ProjectionTooLarge(MAX_EXTRA_BYTES >> 20))?;
+        self.files.insert(path.to_owned(), file);
+        Ok(())
     }
 
     /// Adds fields of the pod and resources of its containers (the downward API).
@@ -201,7 +230,7 @@ impl Projection<'_> {
                 }
                 (None, None) => String::new(),
             };
-            self.insert(&item.path, item.mode, text);
+            self.insert(&item.path, item.mode, text)?;
         }
         Ok(())
     }
@@ -209,13 +238,12 @@ impl Projection<'_> {
     /// Adds a token that was fetched before (`tokens`).
     fn add_token(&mut self, source: &ServiceAccountTokenProjection) -> Result<(), Error> {
         let token = self.volumes.tokens.get(self.pod, source);
-        self.insert_private(&source.path, token.ok_or(Error::MissingToken)?);
-        Ok(())
+        self.insert_private(&source.path, token.ok_or(Error::MissingToken)?)
     }
 
     /// Adds a file that only the pod's user and group may read, if the pod has these.
-    fn insert_private(&mut self, path: &str, content: String) {
-        let owner = only_user(self.pod);
+    fn insert_private(&mut self, path: &str, content: String) -> Result<(), Error> {
+        let owner = self.user;
         let mode = if owner.is_some() || self.pod.fs_group().is_some() {
             PRIVATE_MODE
         } else {
@@ -225,7 +253,7 @@ impl Projection<'_> {
             owner,
             ..File::new(content, mode)
         };
-        self.files.insert(path.to_owned(), file);
+        self.insert_file(path, file)
     }
 }
 
@@ -267,5 +295,30 @@ mod tests {
             "containers": [as_user(5), plain],
         });
         assert_eq!(user(spec), Some(5));
+    }
+
+    #[test]
+    fn one_copy_of_each_object_is_free_and_further_ones_are_limited() {
+        let agent = crate::testing::agent_in(None);
+        let data = json!({"data": {"a": "x".repeat((1 << 20) - ENTRY_BYTES)}});
+        let map =
+            |idx: usize| crate::testing::change("configmaps", "", &idx.to_string(), "", &data);
+        agent.cache.apply(true, (0..4).map(map).collect());
+        let pod = Pod::default();
+        let addresses = PodAddresses {
+            pod_ip: None,
+            pod_ipv6: None,
+            host_ip: agent.node.ip(),
+            host_ipv6: None,
+        };
+        let mut projection = Projection::new(&agent.workers.volumes, &pod, &addresses);
+        let volume = |idx: usize| {
+            let volume = json!({"name": "v", "configMap": {"name": (idx % 4).to_string()}});
+            serde_json::from_value(volume).unwrap()
+        };
+        let n_volumes = (0..100)
+            .map_while(|idx| projection.files(&volume(idx)).ok())
+            .count();
+        assert_eq!(n_volumes, 4 + (MAX_EXTRA_BYTES >> 20));
     }
 }

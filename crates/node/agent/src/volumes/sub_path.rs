@@ -17,11 +17,15 @@ use nix::sys::stat::{Mode, fchmod, mkdirat};
 
 /// `openat2` fails with `EAGAIN` if a concurrent rename may have affected the lookup. It is retried this often.
 const ATTEMPTS: usize = 64;
+/// The most components of a path. Each missing directory is resolved from the volume's root.
+const MAX_DEPTH: usize = 64;
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("subPath {0:?} must stay within its volume")]
     NotRelative(String),
+    #[error("subPath {0:?} has more than {MAX_DEPTH} components")]
+    TooDeep(String),
     #[error("subPath {0:?} leads out of its volume")]
     Escapes(String),
     #[error("subPath {0:?}: {1}")]
@@ -101,14 +105,23 @@ fn find(root: &Path, within: &Path) -> io::Result<OwnedFd> {
     Ok(at)
 }
 
-/// Bind-mounts a path within a volume at `target`. Fails if the path leads outside of the volume.
-pub fn expose(root: &Path, within: &str, target: &Path) -> Result<(), Error> {
+/// Checks what can be checked without looking at the volume.
+pub fn check(within: &str) -> Result<(), Error> {
     let path = Path::new(within);
     let is_plain = |part| matches!(part, Component::Normal(_) | Component::CurDir);
     if !path.components().all(is_plain) {
         return Err(Error::NotRelative(within.to_owned()));
     }
-    let found = find(root, path).map_err(|error| match error.raw_os_error() {
+    if path.components().count() > MAX_DEPTH {
+        return Err(Error::TooDeep(within.to_owned()));
+    }
+    Ok(())
+}
+
+/// Bind-mounts a path within a volume at `target`. Fails if the path leads outside of the volume.
+pub fn expose(root: &Path, within: &str, target: &Path) -> Result<(), Error> {
+    check(within)?;
+    let found = find(root, Path::new(within)).map_err(|error| match error.raw_os_error() {
         Some(code) if code == Errno::EXDEV as i32 => Error::Escapes(within.to_owned()),
         _ => Error::Io(within.to_owned(), error),
     })?;

@@ -94,6 +94,11 @@ fn check_node(report: &mut Report, node: &Value) {
             "allow 8472/udp between the nodes, or 8473/udp with WireGuard (docs/networking.md)";
         report.error(CHECK, message, remedy);
     }
+    if let Some(stalled) = true_condition(node, "kontiki.io/AssignmentsStalled") {
+        let message = format!("{name} starts no new pods: {}", text(&stalled["message"]));
+        let remedy = "see the logs of its agent and of the replicas";
+        report.error(CHECK, message, remedy);
+    }
     for (condition, remedy) in PRESSURES {
         if true_condition(node, condition).is_some() {
             report.warn(CHECK, format!("{name} has {condition}"), remedy);

@@ -11,6 +11,8 @@ use crate::volumes::dirs::volume_dir;
 use crate::volumes::sub_path;
 
 const FILE_BYTES: u64 = 1 << 20;
+/// The most that the variables of one container may read together.
+const MAX_READ_BYTES: usize = 16 << 20;
 
 #[derive(Debug, PartialEq, thiserror::Error)]
 #[error("line {line}: {reason}")]
@@ -19,25 +21,38 @@ pub struct SyntaxError {
     reason: &'static str,
 }
 
-pub(super) fn value(
-    node: &NodeInfo,
-    pod: &Pod,
-    reference: &FileKeySelector,
-) -> Result<Option<String>, Error> {
-    let FileKeySelector { key, path, .. } = reference;
-    let is_optional = reference.optional == Some(true);
-    let root = volume_dir(node, pod, &reference.volume_name);
-    let text = match sub_path::read(&root, path, FILE_BYTES) {
-        Ok(text) => text,
-        Err(error) if is_optional && error.kind() == std::io::ErrorKind::NotFound => {
-            return Ok(None);
+/// Counts what the variables of one container have read, because each reads its file anew.
+#[derive(Default)]
+pub(super) struct EnvFiles {
+    n_bytes_read: usize,
+}
+
+impl EnvFiles {
+    pub(super) fn value(
+        &mut self,
+        node: &NodeInfo,
+        pod: &Pod,
+        reference: &FileKeySelector,
+    ) -> Result<Option<String>, Error> {
+        let FileKeySelector { key, path, .. } = reference;
+        let is_optional = reference.optional == Some(true);
+        let root = volume_dir(node, pod, &reference.volume_name);
+        let text = match sub_path::read(&root, path, FILE_BYTES) {
+            Ok(text) => text,
+            Err(error) if is_optional && error.kind() == std::io::ErrorKind::NotFound => {
+                return Ok(None);
+            }
+            Err(error) => return Err(Error::ReadEnvFile(path.clone(), error)),
+        };
+        self.n_bytes_read += text.len();
+        if self.n_bytes_read > MAX_READ_BYTES {
+            return Err(Error::EnvFilesTooLarge(MAX_READ_BYTES));
         }
-        Err(error) => return Err(Error::ReadEnvFile(path.clone(), error)),
-    };
-    let text = String::from_utf8_lossy(&text);
-    let found = find(&text, key).map_err(|error| Error::ParseEnvFile(path.clone(), error))?;
-    let (key, object) = (key.clone(), format!("file {path:?}"));
-    super::require(found, reference.optional, Error::MissingKey { key, object })
+        let text = String::from_utf8_lossy(&text);
+        let found = find(&text, key).map_err(|error| Error::ParseEnvFile(path.clone(), error))?;
+        let (key, object) = (key.clone(), format!("file {path:?}"));
+        super::require(found, reference.optional, Error::MissingKey { key, object })
+    }
 }
 
 /// The first value of a key. All lines before it must be well-formed.
@@ -99,7 +114,29 @@ fn is_comment(rest: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{FILE_BYTES, find};
+    use kontiki_base::clock::ManualClock;
+
+    use super::*;
+    use crate::testing::{TempDir, node_info};
+
+    #[test]
+    fn reading_stops_at_its_limit() {
+        let (dir, pod) = (TempDir::new(), Pod::default());
+        let node = node_info(ManualClock::new(0), Some(dir.clone()));
+        let root = volume_dir(&node, &pod, "v");
+        std::fs::create_dir_all(&root).unwrap();
+        let text = "A='a'\n".to_owned() + &"#".repeat(FILE_BYTES as usize);
+        std::fs::write(root.join("env"), text).unwrap();
+        let reference = serde_json::json!({"volumeName": "v", "path": "env", "key": "A"});
+        let (reference, mut files) = (
+            serde_json::from_value(reference).unwrap(),
+            EnvFiles::default(),
+        );
+        let n_read = (0..100)
+            .map_while(|_| files.value(&node, &pod, &reference).ok())
+            .count();
+        assert_eq!(n_read, MAX_READ_BYTES / FILE_BYTES as usize);
+    }
 
     #[test]
     fn parses_quoted_and_multiline_values() {

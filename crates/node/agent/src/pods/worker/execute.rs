@@ -18,7 +18,11 @@ impl Worker {
             .filter(|_| self.last.phase.as_deref() == Some(PodPhase::Pending.as_str()));
         let (context, about) = (context.cloned(), self.full_name());
         let acting = async {
-            for step in steps {
+            for (idx, step) in steps.into_iter().enumerate() {
+                // A start that fails may never wait, and a pod can have hundreds of them.
+                if idx > 0 {
+                    tokio::task::yield_now().await;
+                }
                 self.execute_step(step).await?;
             }
             Ok(())

@@ -19,10 +19,14 @@ use super::pod_containers::{
 };
 use crate::containers::downward_api::PodAddresses;
 use crate::containers::recursive_read_only::mount_statuses;
+use crate::events::shorten;
 use crate::pod::{PodExt as _, is_sidecar, qos_class};
 
 /// The reason of a container whose result is unknown.
 const STATUS_UNKNOWN: &str = "ContainerStatusUnknown";
+/// The longest message in a container's state. It has room for a termination message whose bytes
+/// have all been replaced because they are not UTF-8.
+const MESSAGE_BYTES: usize = 12 << 10;
 
 pub struct StatusInputs<'a> {
     pub pod: &'a Pod,
@@ -228,7 +232,7 @@ fn wait(reason: &str, message: Option<&str>) -> ContainerState {
     ContainerState {
         waiting: Some(ContainerStateWaiting {
             reason: Some(reason.to_owned()),
-            message: message.map(str::to_owned),
+            message: message.map(|text| shorten(text, MESSAGE_BYTES)),
         }),
         ..ContainerState::default()
     }
@@ -259,7 +263,8 @@ fn state_of(inputs: &StatusInputs<'_>, found: &Container) -> ContainerState {
             };
             let written = inputs.termination_messages.get(&found.id);
             let mut messages = written.into_iter().chain([error]);
-            let message = messages.find(|text| !text.is_empty()).cloned();
+            let message = messages.find(|text| !text.is_empty());
+            let message = message.map(|text| shorten(text, MESSAGE_BYTES));
             // A container that never started gets its creation time as start time.
             let started_ms = if *started_ms == 0 {
                 found.created_ms

@@ -21,6 +21,7 @@ use crate::testing::{self, EPOCH_MS, TempDir};
 mod clock;
 mod host_address;
 mod images;
+mod large_pods;
 mod meddling;
 mod normalizing;
 mod preemption;

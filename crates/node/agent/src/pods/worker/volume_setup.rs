@@ -38,6 +38,8 @@ pub(super) struct Volumes {
     due_ms: Option<u64>,
     /// When to renew a token, in Unix milliseconds, because tokens expire by the wall clock.
     renewal_ms: Option<u64>,
+    /// When to prepare them again after a failure, on the monotonic clock.
+    retry_ms: u64,
 }
 
 impl Volumes {
@@ -54,6 +56,10 @@ impl Worker {
         let is_debugging = self.pod.container(&spec.name).is_none();
         let prepared = if self.volumes.is_ready && !is_debugging {
             Ok(())
+        } else if self.now_ms() < self.volumes.retry_ms {
+            // The attempt for another container has just failed.
+            self.wait_for_volumes(spec);
+            return false;
         } else {
             match self.mount_nfs_volumes(spec).await {
                 None => return false,
@@ -68,16 +74,20 @@ impl Worker {
                 Error::Devices(_) | Error::DevicesCancelled => "FailedPrepareDynamicResources",
             };
             self.record_warning(None, reason, &error.to_string());
-            let waiting = Waiting {
-                reason: "ContainerCreating",
-                message: String::new(),
-            };
-            let at_ms = self.now_ms() + RETRY_MS;
-            self.state.delay_start(spec, waiting, at_ms);
+            self.volumes.retry_ms = self.now_ms() + RETRY_MS;
+            self.wait_for_volumes(spec);
             return false;
         }
         self.volumes.is_ready = true;
         self.mount_image_volumes(spec).await
+    }
+
+    fn wait_for_volumes(&mut self, spec: &Spec) {
+        let waiting = Waiting {
+            reason: "ContainerCreating",
+            message: String::new(),
+        };
+        self.state.delay_start(spec, waiting, self.volumes.retry_ms);
     }
 
     /// Mounts the NFS volumes of the pod. That takes minutes if a server is unreachable, so the rest of the pod is reconciled
@@ -171,7 +181,7 @@ impl Worker {
             () = mailbox.wait_for_end() => Err(Error::MountCancelled),
         };
         // Write the agent's own files even if a driver failed, because tokens expire.
-        let written = self.deps.volumes.ensure(&self.pod, &self.addresses);
+        let written = self.deps.volumes.ensure(&self.pod, &self.addresses).await;
         let written = fetched.and_then(|changes| Ok(written.map(|()| changes)?));
         let now_ms = self.now_ms();
         let renewal = self.deps.volumes.tokens.renew_at_ms(&self.pod);
