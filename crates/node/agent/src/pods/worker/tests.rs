@@ -22,6 +22,7 @@ mod clock;
 mod halting;
 mod host_address;
 mod images;
+mod large_pods;
 mod meddling;
 mod normalizing;
 mod preemption;
