@@ -112,6 +112,7 @@ fn service(idx: usize, version: usize) -> Change {
         name: name.clone(),
         target: Target::Virtual(address([10, 96, 1, 0], idx)),
         ingress_ips: Vec::new(),
+        ingress_ports: None,
         ingress_sources: Vec::new(),
         external_ips: Vec::new(),
         health_check_port: None,

@@ -32,6 +32,7 @@ mod limit_ranger;
 mod matcher;
 mod matching;
 pub(crate) mod namespace_locks;
+mod network_limits;
 mod pod_security;
 mod pod_topology_labels;
 mod policies;

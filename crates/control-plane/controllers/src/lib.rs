@@ -32,7 +32,8 @@ pub use framework::view::{Settings, Stored, View, served_kinds, typed, with_meta
 use kontiki_base::resources::{NAMESPACES, PODS, ResourceId};
 use kontiki_state::{Event, Object};
 pub use network::gateway_api::SnapshotResolver;
-pub use network::route_problems::route_warnings;
+pub use network::policy_limits::policy_excess;
+pub use network::route_problems::{route_excess, route_warnings};
 pub use workloads::daemon_set::tolerate;
 
 use crate::framework::pods::may_have_address;

@@ -131,6 +131,7 @@ impl Components {
         let network = Arc::new(NetworkManager::new(
             Arc::clone(&node),
             Arc::clone(&cache),
+            Arc::clone(&events),
             Arc::clone(&pod_network),
         ));
         let images = Arc::new(wire! {

@@ -60,6 +60,20 @@ impl EventRecorder {
         self.record_for_node("Warning", reason, message);
     }
 
+    /// Records a warning about a Service or a NetworkPolicy.
+    pub fn network_warning(&self, warning: &kontiki_network::Warning) {
+        let (namespace, name) = warning.name.split_once('/').unwrap_or_default();
+        let object = json!({
+            "kind": warning.kind,
+            "apiVersion": warning.api_version,
+            "namespace": namespace,
+            "name": name,
+        });
+        // Nodes do not know these objects' uids, by which events are counted.
+        let message = format!("{}: {}", warning.name, warning.message);
+        self.enqueue(object, "Warning", warning.reason, &message);
+    }
+
     fn record_for_node(&self, kind: &str, reason: &str, message: &str) {
         // Like the kubelet, use the node's name as its uid.
         let object = json!({

@@ -19,7 +19,7 @@ use ipnet::IpNet;
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_ingress::{Proxy, serve};
 use kontiki_network::handover::{self, Registration};
-use kontiki_routes::{Backend, CERTIFICATES, Certificate, ROUTES, Routes, Table};
+use kontiki_routes::{Backend, CERTIFICATES, Certificate, CompiledRoutes, ROUTES, Routes, Table};
 use parking_lot::Mutex;
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{Notify, watch};
@@ -88,8 +88,10 @@ impl Ingress {
 type JsonObjects = BTreeMap<(String, String), Bytes>;
 
 #[derive(Default)]
-struct ProxyConfig {
+pub(crate) struct ProxyConfig {
     routes: JsonObjects,
+    /// The routes that could be decoded, with their backends.
+    compiled: BTreeMap<(String, String), (CompiledRoutes, Vec<Backend>)>,
     certificates: JsonObjects,
     backends: Vec<Backend>,
     slices: Slices,
@@ -209,7 +211,7 @@ fn listen(port: u16) -> io::Result<TcpListener> {
 }
 
 impl ProxyConfig {
-    fn update_proxy(&mut self, cache: &ObjectCache, proxy: &Proxy) {
+    pub(crate) fn update_proxy(&mut self, cache: &ObjectCache, proxy: &Proxy) {
         let certificates = cache.list_json(CERTIFICATES);
         if certificates != self.certificates {
             let named = certificates.iter().filter_map(|((namespace, name), json)| {
@@ -220,14 +222,20 @@ impl ProxyConfig {
         }
         let routes = cache.list_json(ROUTES);
         let new_table = (routes != self.routes).then(|| {
-            let named = routes.iter().filter_map(|((namespace, name), json)| {
-                Some((format!("{namespace}/{name}"), parse::<Routes>(json)?))
-            });
-            let named: Vec<(String, Routes)> = named.collect();
-            let backends = named.iter().flat_map(|(_, routes)| routes.backends());
-            self.backends = backends.cloned().collect();
+            self.compiled
+                .retain(|key, _| routes.get(key) == self.routes.get(key));
+            for (key @ (namespace, name), json) in &routes {
+                if !self.compiled.contains_key(key)
+                    && let Some(parsed) = parse::<Routes>(json)
+                {
+                    let compiled = CompiledRoutes::new(&format!("{namespace}/{name}"), &parsed);
+                    let backends = parsed.backends().cloned().collect();
+                    self.compiled.insert(key.clone(), (compiled, backends));
+                }
+            }
+            self.backends = self.compiled.values().flat_map(|it| it.1.clone()).collect();
             self.routes = routes;
-            Table::new(named.iter().map(|(name, routes)| (name.as_str(), routes)))
+            Table::from_compiled(self.compiled.values().map(|it| &it.0))
         });
         // Update endpoints first, so that a new route never points to a backend without endpoints.
         if !self.backends.is_empty() || new_table.is_some() {

@@ -3,6 +3,8 @@
 //! `services` translates the objects, and `kontiki-network` programs the kernel.
 
 mod announcements;
+#[cfg(test)]
+mod scaling_tests;
 pub(crate) mod services;
 
 use std::collections::BTreeMap;
@@ -12,12 +14,13 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use kontiki_apimachinery::meta::POD_NETWORK_ANNOTATION;
-use kontiki_network::{DualStackCidr, Error, NodeNetwork, PodNetwork, Result};
+use kontiki_network::{DualStackCidr, Error, NodeNetwork, PodNetwork, Result, Warning};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cache::{NetworkDelta, ObjectCache};
+use crate::events::EventRecorder;
 use crate::network::announcements::Announcements;
 use crate::network::services::Slices;
 use crate::network::services::nodes::Nodes;
@@ -32,6 +35,8 @@ const RESYNC_PERIOD: Duration = Duration::from_secs(60);
 const POLL_PERIOD: Duration = Duration::from_secs(5);
 /// Interval at which Services and NetworkPolicies are applied while a configuration is still running.
 const INTERIM_PERIOD: Duration = Duration::from_secs(1);
+/// Interval at which the event of a lasting warning is repeated, so that it does not expire.
+const WARNING_PERIOD: Duration = Duration::from_secs(1800);
 
 /// Connects the pod network to the assigned objects and to the settings of the cluster.
 pub struct NetworkManager {
@@ -40,6 +45,7 @@ pub struct NetworkManager {
     pub pod_network: Arc<dyn PodNetwork>,
     /// Why pods cannot be connected to the network; `None` if they can, or if that is unknown.
     pub error: watch::Sender<Option<String>>,
+    events: Arc<EventRecorder>,
     settings: Mutex<ClusterSettings>,
     announcements: Announcements,
     nodes: Mutex<Nodes>,
@@ -53,12 +59,14 @@ impl NetworkManager {
     pub fn new(
         node: Arc<NodeInfo>,
         cache: Arc<ObjectCache>,
+        events: Arc<EventRecorder>,
         pod_network: Arc<dyn PodNetwork>,
     ) -> Self {
         Self {
             node,
             cache,
             pod_network,
+            events,
             error: watch::Sender::new(None),
             settings: Mutex::default(),
             announcements: Announcements::default(),
@@ -136,6 +144,8 @@ struct NetworkSyncer {
     assigned: Option<Instant>,
     checked: Instant,
     polled: Instant,
+    /// The current warnings, each with the time of its last event.
+    reported: BTreeMap<Warning, Instant>,
 }
 
 /// Applies changes whenever `changed` is notified, until the agent stops.
@@ -143,6 +153,7 @@ pub async fn follow(network: Arc<NetworkManager>, changed: Arc<Notify>) {
     let mut syncer = NetworkSyncer::new(network, changed);
     loop {
         syncer.sync().await;
+        syncer.report_warnings();
     }
 }
 
@@ -159,6 +170,7 @@ impl NetworkSyncer {
             assigned: None,
             checked: Instant::now(),
             polled: Instant::now(),
+            reported: BTreeMap::new(),
         }
     }
 
@@ -191,6 +203,29 @@ impl NetworkSyncer {
             tracing::warn!(%error, "failed to update the node's network; retrying");
             sleep(RETRY).await;
             self.changed.notify_one();
+        }
+    }
+
+    /// Records an event for each object that is not applied as it asks.
+    fn report_warnings(&mut self) {
+        let mut current = self.network.pod_network.warnings();
+        current.extend(self.slices.warnings.values().cloned());
+        current.extend(self.ipv6_slices.warnings.values().cloned());
+        let before = std::mem::take(&mut self.reported);
+        for warning in current {
+            let last = before.get(&warning).or(self.reported.get(&warning));
+            let recent = last.copied().filter(|at| at.elapsed() < WARNING_PERIOD);
+            if recent.is_none() {
+                tracing::warn!(
+                    kind = warning.kind,
+                    name = warning.name,
+                    "{}",
+                    warning.message
+                );
+                self.network.events.network_warning(&warning);
+            }
+            self.reported
+                .insert(warning, recent.unwrap_or_else(Instant::now));
         }
     }
 

@@ -23,6 +23,8 @@ pub const UPDATE_RESOURCE: &str = "feed";
 pub const COMPRESSED_RESOURCE: &str = "lz4.feed";
 /// The resource of an `AssignmentChange` that carries a `FeedPatch` for the NetworkPolicy that it names.
 pub const PATCH_RESOURCE: &str = "patches.feed";
+/// The field of an assigned NetworkPolicy that says why it is sent without its rules.
+pub const SET_ASIDE_FIELD: &str = "setAside";
 /// The label that links an EndpointSlice to its Service.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 

@@ -94,6 +94,20 @@ pub fn is_serving() -> bool {
     STATE.is_serving.load(Ordering::Relaxed)
 }
 
+/// Whether this process listens at a port of all addresses.
+pub(crate) fn listens_at(port: u16) -> bool {
+    let is_wanted = |it: SocketAddr| it.ip().is_unspecified() && it.port() == port;
+    let is_listener = |socket: &OwnedFd| {
+        let duplicate = socket.try_clone().map(std::net::TcpListener::from);
+        duplicate
+            .and_then(|it| it.local_addr())
+            .is_ok_and(is_wanted)
+    };
+    let is_inherited = |it: &std::net::TcpListener| it.local_addr().is_ok_and(is_wanted);
+    let is_open = STATE.open.lock().values().any(is_listener);
+    is_open || STATE.inherited_listeners.lock().iter().any(is_inherited)
+}
+
 /// Keeps a socket open and part of a handover, until it is dropped.
 pub struct Registration(u64);
 

@@ -1,32 +1,83 @@
-//! Translates NetworkPolicies into nftables rules: one chain for each policy and direction, and one for each isolated pod,
-//! which jumps to those.
+//! Translates NetworkPolicies into nftables rules. The chain of an isolated pod jumps to one chain for each of its policies, and
+//! that to one for each of the policy's rules. A rule's chain first returns for other peers and then accepts its ports, so its
+//! size is the sum of both, not their product.
 //!
 //! The rules apply after the translation of service addresses, and only to packets that open a connection, so existing
 //! connections are not interrupted. A pod can always be reached from its own node, and can always reach itself and the node's
 //! DNS.
 
-use std::collections::BTreeMap;
-use std::net::Ipv4Addr;
+mod ranges;
+#[cfg(test)]
+mod tests;
 
-use ipnet::IpNet;
+use std::cell::OnceCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, Rule};
 
+use self::ranges::Ranges;
 use crate::services::rules::Rules;
-use crate::{Address, short_hash};
+use crate::{Address, Protocol, Warning, short_hash};
+
+/// The maximum number of addresses and ports that one policy may put into the kernel.
+const MAX_ENTRIES: usize = 500_000;
+/// The number of entries that a rule counts as, because its chain costs the kernel much more than an address.
+const ENTRIES_PER_RULE: usize = 32;
+/// Lists of up to this length are written without a set. The kernel's time for creating a set grows with the number of sets.
+const MAX_INLINE: usize = 16;
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Isolation {
+    /// `NAMESPACE/NAME`.
     pub name: String,
     pub policy: Policy,
     /// The uid and the named ports of each selected pod.
     pub pods: Vec<(String, NamedPorts)>,
+    /// Why the control plane has sent the policy without its rules.
+    pub set_aside: Option<String>,
 }
 
-pub type NamedPorts = Vec<(String, String, u16)>;
-/// Finds the addresses and numbers of a named port, by protocol and name.
-type Named<'a, A> = &'a dyn Fn(&str, &str) -> Vec<(A, u16)>;
+/// The protocol, name and number of each port.
+pub type NamedPorts = Arc<[(String, String, u16)]>;
 
-#[derive(Clone, Copy)]
+/// The rules of all policies, in parts, so that one policy can be left out.
+#[derive(Debug, Default)]
+pub struct PolicyRules {
+    /// Isolates the pods, and allows nothing.
+    pub base: Rules,
+    /// What each policy allows, by its name. These rules replace empty chains of `base`.
+    pub allowed: BTreeMap<String, Rules>,
+    /// The policies that are missing from `allowed`.
+    pub warnings: Vec<Warning>,
+}
+
+impl PolicyRules {
+    /// The rules for the kernel. A policy that is not included still isolates its pods.
+    pub fn merge(self, is_included: impl Fn(&str) -> bool) -> Rules {
+        let mut rules = self.base;
+        for (name, allowed) in self.allowed {
+            if is_included(&name) {
+                rules.extend(allowed);
+            }
+        }
+        rules
+    }
+}
+
+/// Looks up the addresses that policies refer to, in one address family.
+pub struct Addresses<'a, A> {
+    /// The address of a local pod, by uid. A pod without an address has no traffic yet.
+    pub pod: &'a dyn Fn(&str) -> Option<A>,
+    /// Translates the IPv4 address by which policies identify a peer.
+    pub peer: &'a dyn Fn(Ipv4Addr) -> Option<A>,
+    /// The addresses of other nodes, sorted, each with the peer that the node is in tunnels. The Ingress proxy, NodePorts and pods
+    /// on the host network connect from the latter, so an `ipBlock` that allows a node has to allow it too.
+    pub tunnels: Vec<(A, Ipv4Addr)>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Direction {
     In,
     Out,
@@ -49,202 +100,218 @@ impl Direction {
     }
 }
 
-/// The rules of all policies for one address family. `address` looks up a local pod by uid; a pod without an address has no
-/// traffic yet. Policies identify peers by IPv4 address, which `peer` translates to the family `A`.
-pub fn rules<A: Address>(
-    all: &[Isolation],
-    address: impl Fn(&str) -> Option<A>,
-    peer: impl Fn(Ipv4Addr) -> Option<A>,
-) -> Rules {
-    let mut rules = Rules::default();
+/// The rules of all policies for one address family.
+pub fn rules<A: Address>(all: &[Isolation], addresses: &Addresses<'_, A>) -> PolicyRules {
+    let mut rules = PolicyRules::default();
     let mut by_pod: BTreeMap<(&'static str, A), Vec<String>> = BTreeMap::new();
     for isolation in all {
         let pods: Vec<_> = isolation
             .pods
             .iter()
-            .filter_map(|(uid, ports)| Some((address(uid)?, ports)))
+            .filter_map(|(uid, ports)| Some(((addresses.pod)(uid)?, ports)))
             .collect();
-        let policy = &isolation.policy;
+        let mut builder = Builder {
+            addresses,
+            pods: &pods,
+            named_ports: &OnceCell::new(),
+            rules: Rules::default(),
+            n_entries: 0,
+        };
+        let mut outcome = Ok(());
         for (direction, desired) in [
-            (Direction::In, &policy.ingress),
-            (Direction::Out, &policy.egress),
+            (Direction::In, &isolation.policy.ingress),
+            (Direction::Out, &isolation.policy.egress),
         ] {
             let Some(desired) = desired else { continue };
             let id = format!("{}/{}", isolation.name, direction.as_str());
             let chain = format!("policy_{}", short_hash(&id, 12));
-            let named = |protocol: &str, name: &str| -> Vec<(A, u16)> {
-                let endpoint = |(ip, ports): &(A, &NamedPorts)| {
-                    let port = ports.iter().find(|it| it.0 == protocol && it.1 == name)?;
-                    Some((*ip, port.2))
-                };
-                pods.iter().filter_map(endpoint).collect()
-            };
-            let mut lines = Vec::new();
-            for (idx, rule) in desired.iter().enumerate() {
-                let set = format!("peers_{}", short_hash(&format!("{id}/{idx}"), 12));
-                let peers = peers(&mut rules, direction, &set, rule, &peer);
-                let ports = ports(rule, &named, &peer);
-                let both = |peer| ports.iter().map(move |port| format!("{peer}{port}accept"));
-                lines.extend(peers.iter().flat_map(both));
-            }
-            rules.chains.insert(chain.clone(), lines);
             for (ip, _) in &pods {
                 let key = (direction.as_str(), *ip);
                 by_pod.entry(key).or_default().push(format!("jump {chain}"));
             }
+            outcome = outcome.and_then(|()| builder.add_chain(&chain, direction, desired));
+            rules.base.chains.insert(chain, Vec::new());
+        }
+        let name = &isolation.name;
+        match (&isolation.set_aside, outcome) {
+            (Some(cause), _) => rules.warnings.push(Warning::policy_set_aside(name, cause)),
+            (None, Err(cause)) => rules.warnings.push(Warning::policy_set_aside(name, &cause)),
+            (None, Ok(())) => drop(rules.allowed.insert(name.clone(), builder.rules)),
         }
     }
     for ((direction, ip), mut lines) in by_pod {
         lines.push("drop".to_owned());
         let chain = format!("{direction}_{}", ip.dashed().replace('-', "_"));
         let key = (format!("isolated_{direction}").into(), ip.to_string());
-        rules.elements.insert(key, format!("goto {chain}"));
-        rules.chains.insert(chain, lines);
+        rules.base.elements.insert(key, format!("goto {chain}"));
+        rules.base.chains.insert(chain, lines);
     }
     rules
 }
 
-/// Alternative conditions on the peer. Pod addresses go into a set, which can be updated without touching the chain.
-fn peers<A: Address>(
-    rules: &mut Rules,
-    direction: Direction,
-    set: &str,
-    rule: &Rule,
-    peer: &impl Fn(Ipv4Addr) -> Option<A>,
-) -> Vec<String> {
-    let Some(Peers { pods, blocks }) = &rule.peers else {
-        return vec![String::new()];
-    };
-    let side = format!("{} {}", A::NFT_FAMILY, direction.peer());
-    let mut conditions = Vec::new();
-    if !pods.is_empty() {
-        let declaration = format!("{{ type {}; }}", A::TYPE);
-        rules.sets.insert(set.to_owned(), declaration);
-        for ip in pods.iter().filter_map(|ip| peer(*ip)) {
-            let key = (set.to_owned().into(), ip.to_string());
-            rules.elements.insert(key, String::new());
-        }
-        conditions.push(format!("{side} @{set} "));
-    }
-    let blocks = blocks
-        .iter()
-        .filter_map(|(cidr, except)| parse_block(cidr, except));
-    let is_same_family = |net: &IpNet| net.max_prefix_len() == A::BITS;
-    for (block, except) in blocks.filter(|(block, _)| is_same_family(block)) {
-        let except = except.into_iter().filter(is_same_family);
-        let except: Vec<String> = except.map(|net| net.to_string()).collect();
-        conditions.push(if except.is_empty() {
-            format!("{side} {block} ")
-        } else {
-            format!("{side} {block} {side} != {{ {} }} ", except.join(", "))
-        });
-    }
-    conditions
+#[derive(Debug, thiserror::Error)]
+#[error("its rules stand for more than {MAX_ENTRIES} addresses and ports; use fewer rules")]
+struct TooLarge;
+
+/// The addresses and numbers of the pods' named ports, by protocol and name.
+type PortsByName<'a, A> = BTreeMap<(&'a str, &'a str), Vec<(A, u16)>>;
+
+/// Builds the rules that one policy allows.
+struct Builder<'a, 'p, A> {
+    addresses: &'a Addresses<'a, A>,
+    pods: &'a [(A, &'p NamedPorts)],
+    named_ports: &'a OnceCell<PortsByName<'p, A>>,
+    rules: Rules,
+    n_entries: usize,
 }
 
-/// Parses an `ipBlock`. If any of its prefixes is invalid, the whole block is dropped, so that it never allows too much.
-fn parse_block(cidr: &str, except: &[String]) -> Option<(IpNet, Vec<IpNet>)> {
-    let parse = |text: &str| {
-        let net = text.parse::<IpNet>();
-        if let Err(error) = &net {
-            tracing::warn!(%error, cidr = text, "ignoring an ipBlock of a NetworkPolicy");
+impl<'a, 'p, A: Address> Builder<'a, 'p, A> {
+    /// Counts entries before they are built.
+    fn reserve(&mut self, n_entries: usize) -> Result<(), TooLarge> {
+        self.n_entries += n_entries;
+        if self.n_entries > MAX_ENTRIES {
+            return Err(TooLarge);
         }
-        Some(net.ok()?.trunc())
-    };
-    parse(cidr).zip(except.iter().map(|text| parse(text)).collect())
-}
+        Ok(())
+    }
 
-/// Alternative conditions on the port.
-fn ports<A: Address>(
-    rule: &Rule,
-    named: Named<'_, A>,
-    peer: &impl Fn(Ipv4Addr) -> Option<A>,
-) -> Vec<String> {
-    let Some(ports) = &rule.ports else {
-        return vec![String::new()];
-    };
-    let condition = |Port { protocol, to }: &Port| {
-        let keyword = match protocol.as_str() {
-            "TCP" => "tcp",
-            "UDP" => "udp",
-            "SCTP" => "sctp",
-            _ => return None,
-        };
-        let to_endpoints = |endpoints: Vec<(A, u16)>| {
-            let pairs = endpoints.iter().map(|(ip, port)| format!("{ip} . {port}"));
-            let (ip, pairs) = (A::NFT_FAMILY, pairs.collect::<Vec<_>>().join(", "));
-            (!pairs.is_empty()).then(|| format!("{ip} daddr . {keyword} dport {{ {pairs} }} "))
-        };
-        match to {
-            PortNumbers::Any => Some(format!("meta l4proto {keyword} ")),
-            PortNumbers::Range(first, last) if first < last => {
-                Some(format!("{keyword} dport {first}-{last} "))
+    fn add_chain(
+        &mut self,
+        name: &str,
+        direction: Direction,
+        desired: &[Rule],
+    ) -> Result<(), TooLarge> {
+        self.reserve(desired.len() * ENTRIES_PER_RULE)?;
+        let mut jumps = Vec::new();
+        for (idx, rule) in desired.iter().enumerate() {
+            let chain = format!("{name}_{idx}");
+            let mut lines = Vec::new();
+            if let Some(peers) = &rule.peers {
+                let conditions = self.other_peers(&format!("peers_{chain}"), direction, peers)?;
+                if conditions.is_empty() {
+                    continue;
+                }
+                lines.push(format!("{} return", conditions.join(" ")));
             }
-            PortNumbers::Range(port, _) => Some(format!("{keyword} dport {port} ")),
-            PortNumbers::Named(name) => to_endpoints(named(protocol, name)),
-            PortNumbers::At(endpoints) => {
-                let translate = |&(ip, port): &(Ipv4Addr, u16)| Some((peer(ip)?, port));
-                to_endpoints(endpoints.iter().filter_map(translate).collect())
+            match &rule.ports {
+                Some(ports) => lines.extend(self.ports(ports)?),
+                None => lines.push("accept".to_owned()),
             }
+            jumps.push(format!("jump {chain}"));
+            self.rules.chains.insert(chain, lines);
         }
-    };
-    ports.iter().filter_map(condition).collect()
+        self.rules.chains.insert(name.to_owned(), jumps);
+        Ok(())
+    }
+
+    /// The conditions that all hold for a packet of any other peer; none if there are no peers. Pod addresses go into a set, which
+    /// can be updated without touching the chain.
+    fn other_peers(
+        &mut self,
+        set: &str,
+        direction: Direction,
+        peers: &Peers,
+    ) -> Result<Vec<String>, TooLarge> {
+        let blocks = Ranges::of_blocks::<A>(&peers.blocks);
+        let addresses = self.addresses;
+        let mut pods = peers.pods.clone();
+        if direction == Direction::In {
+            let nodes = blocks.select(&addresses.tunnels, |(ip, _)| ip.number());
+            pods.extend(nodes.map(|(_, source)| source));
+        }
+        self.reserve(pods.len() + blocks.len())?;
+        let mut values = alternatives(blocks.texts(|number| A::from_number(number).to_string()));
+        if !pods.is_empty() {
+            let declaration = format!("{{ type {}; }}", A::TYPE);
+            self.rules.sets.insert(set.to_owned(), declaration);
+            for ip in pods.into_iter().filter_map(addresses.peer) {
+                let key = (set.to_owned().into(), ip.to_string());
+                self.rules.elements.insert(key, String::new());
+            }
+            values.push(format!("@{set}"));
+        }
+        let (ip, field) = (A::NFT_FAMILY, direction.peer());
+        let condition = |value| format!("{ip} {field} != {value}");
+        Ok(values.into_iter().map(condition).collect())
+    }
+
+    /// The lines that accept a rule's ports.
+    fn ports(&mut self, ports: &[Port]) -> Result<Vec<String>, TooLarge> {
+        self.reserve(ports.len())?;
+        let mut lines = Vec::new();
+        for protocol in [Protocol::Tcp, Protocol::Udp, Protocol::Sctp] {
+            let keyword = protocol.as_str();
+            let (mut is_any, mut numbers, mut endpoints) = (false, Vec::new(), BTreeSet::new());
+            for port in ports {
+                match &port.to {
+                    _ if !port.protocol.eq_ignore_ascii_case(keyword) => {}
+                    PortNumbers::Any => is_any = true,
+                    PortNumbers::Range(first, last) => {
+                        numbers.push((u128::from(*first), u128::from(*first.max(last))));
+                    }
+                    PortNumbers::Named(name) => {
+                        let named = self.named_ports().get(&(&*port.protocol, &**name));
+                        self.reserve(named.map_or(0, Vec::len))?;
+                        endpoints.extend(named.into_iter().flatten().copied());
+                    }
+                    PortNumbers::At(at) => {
+                        self.reserve(at.len())?;
+                        let peer = self.addresses.peer;
+                        let translate = |&(ip, port): &(Ipv4Addr, u16)| Some((peer(ip)?, port));
+                        endpoints.extend(at.iter().filter_map(translate));
+                    }
+                }
+            }
+            if is_any {
+                lines.push(format!("meta l4proto {keyword} accept"));
+                continue;
+            }
+            let numbers = alternatives(Ranges::new(numbers).texts(|number| number.to_string()));
+            lines.extend(
+                numbers
+                    .iter()
+                    .map(|it| format!("{keyword} dport {it} accept")),
+            );
+            lines.extend(accept_endpoints(keyword, &endpoints));
+        }
+        Ok(lines)
+    }
+
+    fn named_ports(&self) -> &'a PortsByName<'p, A> {
+        self.named_ports.get_or_init(|| {
+            let mut by_name = PortsByName::new();
+            for &(ip, ports) in self.pods {
+                for (protocol, name, number) in ports.iter() {
+                    let endpoints = by_name.entry((&**protocol, &**name)).or_default();
+                    // If two containers use a name, the first one counts.
+                    if endpoints.last().is_none_or(|(last, _)| *last != ip) {
+                        endpoints.push((ip, *number));
+                    }
+                }
+            }
+            by_name
+        })
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn policies_become_chains_that_pod_chains_jump_to() {
-        let web = Rule {
-            peers: Some(Peers {
-                pods: vec![Ipv4Addr::new(10, 244, 2, 7)],
-                blocks: vec![
-                    ("10.0.0.0/8".into(), vec!["10.1.0.0/16".into()]),
-                    ("11.0.0.0/8".into(), vec!["invalid".into()]),
-                ],
-            }),
-            ports: Some(vec![
-                Port {
-                    protocol: "TCP".into(),
-                    to: PortNumbers::Named("http".into()),
-                },
-                Port {
-                    protocol: "UDP".into(),
-                    to: PortNumbers::Range(53, 60),
-                },
-            ]),
-        };
-        let isolation = |name: &str, ingress| Isolation {
-            name: name.into(),
-            policy: Policy {
-                ingress: Some(ingress),
-                ..Policy::default()
-            },
-            pods: vec![
-                ("a".into(), vec![("TCP".into(), "http".into(), 8080)]),
-                ("not-here-yet".into(), Vec::new()),
-            ],
-        };
-        let all = [isolation("d/web", vec![web]), isolation("d/none", vec![])];
-        let here = Ipv4Addr::new(10, 244, 1, 2);
-        let rules = rules(&all, |uid| (uid == "a").then_some(here), Some);
-        let pod = &rules.chains["in_10_244_1_2"];
-        assert_eq!((pod.len(), pod[2].as_str()), (3, "drop"));
-        let web = &rules.chains[pod[0].strip_prefix("jump ").unwrap()];
-        let set = rules.sets.keys().next().unwrap();
-        similar_asserts::assert_eq!(
-            *web,
-            [
-                format!("ip saddr @{set} ip daddr . tcp dport {{ 10.244.1.2 . 8080 }} accept"),
-                format!("ip saddr @{set} udp dport 53-60 accept"),
-                "ip saddr 10.0.0.0/8 ip saddr != { 10.1.0.0/16 } \
-                 ip daddr . tcp dport { 10.244.1.2 . 8080 } accept"
-                    .to_owned(),
-                "ip saddr 10.0.0.0/8 ip saddr != { 10.1.0.0/16 } udp dport 53-60 accept".to_owned(),
-            ]
-        );
-        assert!(!rules.elements.keys().any(|(map, _)| map == "isolated_out"));
+/// The values themselves if they are few, and otherwise one set with all of them.
+fn alternatives(values: Vec<String>) -> Vec<String> {
+    if values.len() <= MAX_INLINE {
+        return values;
     }
+    vec![format!("{{ {} }}", values.join(", "))]
+}
+
+fn accept_endpoints<A: Address>(protocol: &str, endpoints: &BTreeSet<(A, u16)>) -> Vec<String> {
+    let ip = A::NFT_FAMILY;
+    if endpoints.len() <= MAX_INLINE {
+        let line =
+            |(to, port): &(A, u16)| format!("{ip} daddr {to} {protocol} dport {port} accept");
+        return endpoints.iter().map(line).collect();
+    }
+    let pairs = endpoints.iter().map(|(to, port)| format!("{to} . {port}"));
+    let pairs = pairs.collect::<Vec<_>>().join(", ");
+    vec![format!(
+        "{ip} daddr . {protocol} dport {{ {pairs} }} accept"
+    )]
 }

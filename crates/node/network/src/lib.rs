@@ -24,7 +24,7 @@ mod localhost;
 mod paths;
 pub mod resolv_conf;
 mod services;
-mod tunnel_sources;
+mod warning;
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -33,11 +33,12 @@ use std::ops::RangeInclusive;
 pub use address::{Address, SocketAddress};
 pub use cidr::{Cidr, DualStackCidr};
 use futures::future::BoxFuture;
-pub use isolation::Isolation;
+pub use isolation::{Isolation, NamedPorts};
 pub use paths::{Announcement, Backend, Obstacle, Path, PublicKey, VxlanEnd, WireGuardEnd};
 pub use services::catalog::Change;
 pub use services::{Endpoint, Host, Networks, Port, Protocol, Service, ServiceName, Target};
 use tokio::net::TcpStream;
+pub use warning::Warning;
 
 /// The MTUs that pods can have: from what every IPv4 host must accept, to the maximum of a veth.
 pub const MTU_RANGE: RangeInclusive<u32> = 576..=65_535;
@@ -202,7 +203,12 @@ pub trait PodNetwork: Send + Sync + 'static {
     fn problems(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Whether the machine's links or firewalls have changed since the last configuration. It is cheap enough to be polled.
+    /// The Services and NetworkPolicies that are not applied as they ask. All others work.
+    fn warnings(&self) -> Vec<Warning> {
+        Vec::new()
+    }
+    /// Whether the machine's links, firewalls or listening ports have changed since the last configuration. It is cheap enough
+    /// to be polled.
     fn is_outdated(&self) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(false))
     }

@@ -12,6 +12,7 @@ mod forwarding;
 mod guard;
 pub mod host;
 mod links;
+mod listeners;
 mod mesh;
 mod mtu;
 mod namespace;
@@ -20,6 +21,7 @@ pub mod probe;
 mod programs;
 pub mod reset;
 pub mod routes;
+mod rules;
 mod stack;
 mod sweep;
 mod tunnel;
@@ -40,17 +42,17 @@ use tokio::net::TcpStream;
 use self::cni::{Cni, Plugins};
 use self::firewall::{Fingerprint, Firewall, Openings};
 use self::forwarding::Pods;
+use self::listeners::Listeners;
 use self::mesh::Mesh;
 use self::mtu::{PodLinks, Uplinks};
 use self::namespace::PodLinkState;
 use self::stack::Stack;
 use crate::health::HealthChecks;
 use crate::ipam::Ipam;
-use crate::localhost::{self, Localhost};
-use crate::services::frame::Frame;
+use crate::localhost::Localhost;
 use crate::{
     Announcement, Backend, Change, Cidr, Error, HostPort, Isolation, NodeNetwork, PodAttachment,
-    PodNetwork, Result, SocketAddress, dns, isolation, node_hash, short_hash, tunnel_sources,
+    PodNetwork, Result, Warning, dns, node_hash, short_hash,
 };
 
 #[derive(Debug, Clone)]
@@ -79,6 +81,7 @@ pub struct Linux {
     policies: Mutex<Vec<Isolation>>,
     /// By pod uid.
     host_ports: Mutex<BTreeMap<String, Vec<HostPort>>>,
+    listeners: Mutex<Listeners>,
     dns: tokio::sync::Mutex<Option<dns::Server>>,
     resolv_conf: PathBuf,
     checks: tokio::sync::Mutex<HealthChecks>,
@@ -117,6 +120,7 @@ impl Linux {
             ipv6: Stack::default(),
             policies: Mutex::default(),
             host_ports: Mutex::default(),
+            listeners: Mutex::default(),
             dns: tokio::sync::Mutex::default(),
             resolv_conf: crate::resolv_conf::default_path(),
             checks: tokio::sync::Mutex::default(),
@@ -327,83 +331,6 @@ impl Linux {
         Ok(address)
     }
 
-    async fn update_rules(&self) -> Result<()> {
-        let Some(network) = self.network.lock().clone() else {
-            return Ok(());
-        };
-        let mut checks = self.checks.lock().await;
-        checks.follow(network.node_ip, &self.ipv4.catalog).await;
-        drop(checks);
-        let dns = self.dns.lock().await.as_ref().map(|dns| SocketAddress {
-            ip: *dns.address.ip(),
-            port: dns.address.port(),
-        });
-        let ip = self.own_address(&network);
-        let n_pods = match self.plugins {
-            Some(_) => 0,
-            None => network.pod_cidr.size(),
-        };
-        let frame = Frame {
-            table: self.names.table.clone(),
-            bridge: self.names.bridge.clone(),
-            pod_cidr: network.pod_cidr,
-            n_pods,
-            cluster_cidr: network.cluster_cidr,
-            service_cidr: network.service_cidr,
-            dns: Some((
-                network.dns_ip,
-                dns.unwrap_or(SocketAddress { ip, port: 53 }),
-            )),
-        };
-        let isolation = || {
-            let ipam = self.ipam.lock();
-            let address = |uid: &str| ipam.address(uid);
-            let policies = self.policies.lock();
-            let mut rules =
-                isolation::rules(&tunnel_sources::ipv4(&policies, &network), address, Some);
-            rules.add_host_ports(&self.host_ports.lock(), address);
-            if self.plugins.is_some() {
-                rules.add_hairpins(ipam.addresses());
-            }
-            rules
-        };
-        self.ipv4.update(frame, isolation).await?;
-        if let Some(localhost) = &self.localhost {
-            let host_ports = localhost::relayed(self.host_ports.lock().values().flatten());
-            let catalog = self.ipv4.catalog.read();
-            localhost.lock().follow(ip, &catalog, &host_ports);
-        }
-        if self.plugins.is_none() && !self.host_ports.lock().is_empty() {
-            // Lets local programs reach host ports from 127.0.0.1. The rules that keep pods away from loopback addresses must
-            // be in place first.
-            let bridge = &self.names.bridge;
-            programs::set_sysctl(&format!("net/ipv4/conf/{bridge}/route_localnet"), "1")?;
-        }
-        let Some(ipv6) = &network.ipv6 else {
-            return Ok(());
-        };
-        let frame = Frame {
-            table: self.names.table.clone(),
-            bridge: self.names.bridge.clone(),
-            pod_cidr: ipv6.pod_cidr,
-            n_pods,
-            cluster_cidr: ipv6.cluster_cidr,
-            service_cidr: ipv6.service_cidr,
-            dns: None,
-        };
-        let isolation = || {
-            let ipam = self.ipam.lock();
-            let address = |uid: &str| ipam.ipv6_address(ipam.address(uid)?);
-            let peer = |ip| network.counterpart(ip);
-            let policies = self.policies.lock();
-            let mut rules =
-                isolation::rules(&tunnel_sources::ipv6(&policies, &network), address, peer);
-            rules.add_host_ports(&self.host_ports.lock(), address);
-            rules
-        };
-        self.ipv6.update(frame, isolation).await
-    }
-
     async fn cleanup_inner(&self) -> Result<()> {
         if let Some(plugins) = &self.plugins {
             plugins.clean_up().await;
@@ -538,11 +465,18 @@ impl PodNetwork for Linux {
         self.problems.lock().clone()
     }
 
+    fn warnings(&self) -> Vec<Warning> {
+        [self.ipv4.warnings(), self.ipv6.warnings()].concat()
+    }
+
     fn is_outdated(&self) -> BoxFuture<'_, bool> {
         async move {
             let Some(network) = self.network.lock().clone() else {
                 return false;
             };
+            if self.refresh_listeners() {
+                return true;
+            }
             let now = inspect_machine(&network).await;
             now.is_ok_and(|now| self.machine.lock().as_ref() != Some(&now))
         }

@@ -87,7 +87,7 @@ impl Drop for Localhost {
 }
 
 /// The ports of Services with endpoints, and the NodePort that each leads to: NodePorts themselves, and the ports of Services
-/// that have got an address of a load balancer.
+/// that a load balancer has granted.
 fn published(catalog: &Catalog) -> BTreeMap<u16, u16> {
     let mut ports = BTreeMap::new();
     for service in catalog.all() {
@@ -95,10 +95,10 @@ fn published(catalog: &Catalog) -> BTreeMap<u16, u16> {
             .ports
             .iter()
             .filter(|port| port.protocol == Protocol::Tcp && !port.usable(false).is_empty());
-        for (port, node_port) in served.filter_map(|port| Some((port.port, port.node_port?))) {
+        for (port, node_port) in served.filter_map(|port| Some((port, port.node_port?))) {
             ports.insert(node_port, node_port);
-            if !service.ingress_ips.is_empty() {
-                ports.entry(port).or_insert(node_port);
+            if service.is_granted(port) {
+                ports.entry(port.port).or_insert(node_port);
             }
         }
     }

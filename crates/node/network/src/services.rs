@@ -2,12 +2,14 @@
 //!
 //! `catalog` contains all services, for both rules and DNS. `frame` is the part of the nftables rules that all services share,
 //! `rules` translates a service into elements of its maps, and `table` computes the smallest `nft` transaction from the current
-//! to the desired state. `flows` finds the tracked flows that contradict it. All of this is pure; `linux` applies it.
+//! to the desired state. `ownership` settles conflicts over external addresses, and `flows` finds the tracked flows that
+//! contradict the rules. All of this is pure; `linux` applies it.
 
 mod affinity;
 pub mod catalog;
 pub mod flows;
 pub mod frame;
+pub mod ownership;
 pub mod pick;
 pub mod rules;
 pub mod slots;
@@ -116,6 +118,8 @@ pub struct Service<A = Ipv4Addr> {
     pub target: Target<A>,
     /// The addresses in `status.loadBalancer.ingress`.
     pub ingress_ips: Vec<A>,
+    /// The ports that the status grants at these addresses. `None` if it lists none, which grants all.
+    pub ingress_ports: Option<BTreeSet<(Protocol, u16)>>,
     /// `loadBalancerSourceRanges`. Empty means that all clients are allowed.
     pub ingress_sources: Vec<Cidr<A>>,
     /// Other addresses that lead here (`externalIPs`).
@@ -128,7 +132,7 @@ pub struct Service<A = Ipv4Addr> {
     /// `externalTrafficPolicy: Local`.
     pub external_local: bool,
     pub ports: Vec<Port<A>>,
-    /// Ready endpoints, by address.
+    /// Ready endpoints, sorted by address.
     pub hosts: Vec<Host<A>>,
     pub networks: Option<Box<Networks>>,
 }
@@ -136,6 +140,19 @@ pub struct Service<A = Ipv4Addr> {
 impl<A: Address> Service<A> {
     pub fn external_addresses(&self) -> impl Iterator<Item = A> {
         self.ingress_ips.iter().chain(&self.external_ips).copied()
+    }
+
+    /// Whether the load balancer serves a port. Users can change the spec's ports at any time, but not those in the status.
+    pub fn is_granted(&self, port: &Port<A>) -> bool {
+        let granted = self.ingress_ports.as_ref();
+        !self.ingress_ips.is_empty()
+            && granted.is_none_or(|all| all.contains(&(port.protocol, port.port)))
+    }
+
+    /// The first ready endpoint with an address.
+    pub fn host_at(&self, ip: A) -> Option<&Host<A>> {
+        let idx = self.hosts.partition_point(|host| host.ip < ip);
+        self.hosts.get(idx).filter(|host| host.ip == ip)
     }
 }
 
@@ -175,6 +192,7 @@ impl<A> Service<A> {
             name: ServiceName { namespace, name },
             target,
             ingress_ips: Vec::new(),
+            ingress_ports: None,
             ingress_sources: Vec::new(),
             external_ips: Vec::new(),
             health_check_port: None,

@@ -148,6 +148,7 @@ fn service<A: Address>(ip: A, pod: A) -> Change<A> {
         name: name.clone(),
         target: Target::Virtual(ip),
         ingress_ips: Vec::new(),
+        ingress_ports: None,
         ingress_sources: Vec::new(),
         external_ips: Vec::new(),
         health_check_port: None,

@@ -39,6 +39,8 @@ pub const CLASS: &str = "kontiki";
 /// would make the installation of their own controllers fail, and older replicas would serve them without their annotations.
 const ADOPTED_CLASSES: [&str; 2] = [NGINX_CLASS, "traefik"];
 const NGINX_CLASS: &str = "nginx";
+/// The maximum number of rules, paths and TLS hosts. It is checked before anything is built from them.
+const MAX_ITEMS: usize = 10_000;
 /// The deprecated predecessor of `spec.ingressClassName`.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 
@@ -87,6 +89,55 @@ pub struct Translation {
 /// Translates an Ingress. Its hosts are served on both ports, although port 443 only works for hosts with a certificate. The
 /// only object that is looked up is the Secret that `auth_secret` names.
 pub fn translate(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Translation {
+    let tls_hosts = certificates(ingress).into_iter().map(|it| it.1.len());
+    let items = spec_rules(ingress).map(|rule| 1 + paths(rule).count());
+    if items.chain(tls_hosts).sum::<usize>() > MAX_ITEMS {
+        let cause = format!("it has more than {MAX_ITEMS} rules, paths and TLS hosts; split it");
+        return too_large(ingress, &cause);
+    }
+    let translation = translate_in_full(ingress, claim, resolver);
+    match crate::limits::excess(&translation.routes) {
+        Some(cause) => too_large(ingress, &cause),
+        None => translation,
+    }
+}
+
+/// Closes an Ingress with one rule for all paths of a host, which is at most three times as large as the Ingress.
+fn too_large(ingress: &Ingress, cause: &str) -> Translation {
+    let to_match = |path: &HTTPIngressPath| {
+        let prefix = crate::path::literal_prefix(path.path.as_deref().unwrap_or_default());
+        Match {
+            path: PathMatch::StartsWith(prefix.to_owned()),
+            method: None,
+            headers: Vec::new(),
+            query: Vec::new(),
+        }
+    };
+    let rules = spec_rules(ingress)
+        .filter(|rule| paths(rule).next().is_some())
+        .map(|rule| Rule {
+            listeners: listeners(&host(rule)),
+            matches: paths(rule).map(to_match).collect(),
+            ..Rule::default()
+        })
+        .collect();
+    let policy = Policy {
+        name: format!("{}/{}", namespace(ingress), name(ingress)),
+        is_closed: true,
+        ..Policy::default()
+    };
+    let message = format!("this Ingress is too large to be served: {cause}");
+    Translation {
+        routes: Routes {
+            created: created(&ingress.metadata),
+            rules: Vec::new(),
+            annotated: Some(AnnotatedRules { policy, rules }),
+        },
+        problems: vec![Problem::new(ProblemKind::TooLarge, message)],
+    }
+}
+
+fn translate_in_full(ingress: &Ingress, claim: Claim, resolver: &dyn Resolver) -> Translation {
     let mut annotations = Annotations::new(ingress);
     let is_nginx = !annotations.is_empty() || class_of(ingress) == Some(NGINX_CLASS);
     let ports = foreign::review(ingress, &mut annotations.problems);

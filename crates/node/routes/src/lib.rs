@@ -12,6 +12,7 @@ pub mod gateway;
 mod host;
 pub mod htpasswd;
 pub mod ingress;
+mod limits;
 mod path;
 pub mod policy;
 mod problem;
@@ -26,7 +27,7 @@ pub use rule::{
     AnnotatedRules, Backend, Certificate, Filter, Header, HeaderFilter, Listener, Match,
     PathChange, PathMatch, Port, RedirectFilter, RewriteFilter, Routes, Rule, created,
 };
-pub use table::{MatchedRule, Table};
+pub use table::{CompiledRoutes, MatchedRule, Table};
 
 /// The resource under which agents get `Routes`, one for each Ingress and HTTPRoute.
 pub const ROUTES: &ResourceId = kontiki_base::resources::INGRESS_ROUTES;

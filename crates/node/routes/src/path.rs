@@ -7,6 +7,10 @@ use crate::PathMatch;
 
 /// The maximum size of a compiled regular expression, and of each thread's cache for it.
 const MAX_REGEX_BYTES: usize = 256 * 1024;
+/// The compiled size that is ordinary for an expression: a base, and an amount for each byte of its text.
+const ORDINARY_REGEX_BYTES: (usize, usize) = (4096, 256);
+/// The maximum number of groups in an expression. Capturing needs memory for each group and each state.
+const MAX_GROUPS: usize = 32;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Case {
@@ -71,14 +75,32 @@ impl Pattern {
 
 /// Compiles the regular expression of an Ingress's path. Matching takes linear time, so there is no look-around.
 pub fn compile(text: &str) -> Result<Regex, regex::Error> {
-    RegexBuilder::new(&format!("^{text}"))
+    compile_ordinary(text).or_else(|error| match error {
+        regex::Error::CompiledTooBig(_) => compile_within(text, MAX_REGEX_BYTES),
+        error => Err(error),
+    })
+}
+
+/// Like [`compile`], but fails unless the result is proportional to the text, as it is without large counts such as `{1000}`.
+pub fn compile_ordinary(text: &str) -> Result<Regex, regex::Error> {
+    let (base, per_byte) = ORDINARY_REGEX_BYTES;
+    compile_within(text, (base + per_byte * text.len()).min(MAX_REGEX_BYTES))
+}
+
+fn compile_within(text: &str, max_bytes: usize) -> Result<Regex, regex::Error> {
+    let regex = RegexBuilder::new(&format!("^{text}"))
         .case_insensitive(true)
         .unicode(false)
         // Otherwise `%0A` in a path would evade `.*`.
         .dot_matches_new_line(true)
-        .size_limit(MAX_REGEX_BYTES)
-        .dfa_size_limit(MAX_REGEX_BYTES)
-        .build()
+        .size_limit(max_bytes)
+        .dfa_size_limit((4 * max_bytes).min(MAX_REGEX_BYTES))
+        .build()?;
+    if regex.captures_len() > MAX_GROUPS + 1 {
+        let cause = format!("it has more than {MAX_GROUPS} capturing groups");
+        return Err(regex::Error::Syntax(cause));
+    }
+    Ok(regex)
 }
 
 /// The text before the first operator of a regular expression, without a character that the operator makes optional.

@@ -12,6 +12,8 @@ pub struct Problem {
 /// The consequence of a problem, from the gravest to the mildest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemKind {
+    /// The object is too large for the nodes. Admission refuses it, and a stored one gets no requests.
+    TooLarge,
     /// The Ingress refuses all requests.
     Closed,
     /// The object, or one of its listeners, gets no requests.
@@ -28,6 +30,7 @@ impl ProblemKind {
     /// The reason of the event.
     pub fn reason(self) -> &'static str {
         match self {
+            Self::TooLarge => "RouteTooLarge",
             Self::Closed => "RouteClosed",
             Self::NotServed => "NotServed",
             Self::InvalidReference => "InvalidReference",

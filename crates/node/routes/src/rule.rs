@@ -71,6 +71,17 @@ pub struct Rule {
     pub timeout_ms: u64,
 }
 
+impl Rule {
+    /// The pairs of a listener and a host under which requests can find this rule.
+    pub(crate) fn listeners_and_hosts(&self) -> impl Iterator<Item = (&Listener, &Host)> {
+        self.listeners.iter().flat_map(|listener| {
+            let any = self.hosts.is_empty().then_some(&Host::Any);
+            let hosts = self.hosts.iter().filter(|it| it.intersects(&listener.host));
+            hosts.chain(any).map(move |host| (listener, host))
+        })
+    }
+}
+
 /// A port of the proxy and a host pattern. A request is only handled by the most specific listener.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

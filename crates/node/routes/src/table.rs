@@ -71,36 +71,36 @@ pub struct MatchedRule {
     pub is_root: bool,
 }
 
-impl Table {
-    /// Builds a table from sets of routes, each with a unique name.
-    pub fn new<'a>(all: impl IntoIterator<Item = (&'a str, &'a Routes)>) -> Self {
-        let mut table = Self::default();
-        for (name, routes) in all {
-            let (name, created) = (Arc::from(name), Arc::from(routes.created.as_str()));
-            let policy = routes.annotated.as_ref();
-            let policy = policy.map(|annotated| Arc::new(annotated.policy.clone()));
-            table.has_policies |= policy.is_some();
-            table.has_restrictions |= policy.as_ref().is_some_and(|it| it.is_restrictive());
-            for (rule_idx, rule) in routes.effective_rules().iter().enumerate() {
-                table.add(&name, &created, rule_idx, rule, policy.as_ref());
-            }
-        }
-        for listeners in [&mut table.plain, &mut table.secure] {
-            for candidates in listeners.values_mut().flat_map(HostMap::values_mut) {
-                candidates.sort_by(|one, two| one.rank.cmp(&two.rank));
-            }
-        }
-        table
+/// The rules of one object with their expressions compiled, so that a change of another object does not compile them again.
+#[derive(Debug)]
+pub struct CompiledRoutes {
+    policy: Option<Arc<Policy>>,
+    /// The candidates of each rule, of which there is at least one.
+    rules: Vec<Vec<Candidate>>,
+}
+
+impl CompiledRoutes {
+    /// `name` must be unique within a table.
+    pub fn new(name: &str, routes: &Routes) -> Self {
+        let (name, created) = (Arc::from(name), Arc::from(routes.created.as_str()));
+        let policy = routes.annotated.as_ref();
+        let policy = policy.map(|annotated| Arc::new(annotated.policy.clone()));
+        let rules = routes
+            .effective_rules()
+            .iter()
+            .enumerate()
+            .map(|(idx, rule)| Self::candidates(&name, &created, idx, rule, policy.as_ref()))
+            .collect();
+        Self { policy, rules }
     }
 
-    fn add(
-        &mut self,
+    fn candidates(
         name: &Arc<str>,
         created: &Arc<str>,
         rule_idx: usize,
         rule: &Rule,
         policy: Option<&Arc<Policy>>,
-    ) {
+    ) -> Vec<Candidate> {
         let shared = Arc::new(rule.clone());
         let indexes: Vec<Option<usize>> = match rule.matches.len() {
             0 => vec![None],
@@ -131,24 +131,44 @@ impl Table {
                 rank: Arc::new(rank),
             }
         });
-        let candidates: Vec<Candidate> = candidates.collect();
-        let any = [crate::Host::Any];
-        let hosts = if rule.hosts.is_empty() {
-            &any[..]
-        } else {
-            &rule.hosts
-        };
-        for listener in &rule.listeners {
+        candidates.collect()
+    }
+}
+
+impl Table {
+    /// Builds a table from sets of routes, each with a unique name.
+    pub fn new<'a>(all: impl IntoIterator<Item = (&'a str, &'a Routes)>) -> Self {
+        let compile = |(name, routes)| CompiledRoutes::new(name, routes);
+        Self::from_compiled(&all.into_iter().map(compile).collect::<Vec<_>>())
+    }
+
+    pub fn from_compiled<'a>(all: impl IntoIterator<Item = &'a CompiledRoutes>) -> Self {
+        let mut table = Self::default();
+        for CompiledRoutes { policy, rules } in all {
+            table.has_policies |= policy.is_some();
+            table.has_restrictions |= policy.as_ref().is_some_and(|it| it.is_restrictive());
+            for candidates in rules {
+                table.add(candidates);
+            }
+        }
+        for listeners in [&mut table.plain, &mut table.secure] {
+            for candidates in listeners.values_mut().flat_map(HostMap::values_mut) {
+                candidates.sort_by(|one, two| one.rank.cmp(&two.rank));
+            }
+        }
+        table
+    }
+
+    /// Adds the candidates of one rule.
+    fn add(&mut self, candidates: &[Candidate]) {
+        for (listener, host) in candidates[0].rule.listeners_and_hosts() {
             let port = if listener.secure {
                 &mut self.secure
             } else {
                 &mut self.plain
             };
             let by_host = port.entry(&listener.host, HostMap::default);
-            for host in hosts {
-                let list = by_host.entry(host, Vec::new);
-                list.extend(candidates.iter().cloned());
-            }
+            by_host.entry(host, Vec::new).extend_from_slice(candidates);
         }
     }
 

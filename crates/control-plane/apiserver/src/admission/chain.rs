@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use super::{
     Effects, Operation, Phase, Plugin, Request, certificates, claim_resize, external_ips,
-    limit_ranger, pod_security, pod_topology_labels, policies, resource_quota, route_warnings,
-    service_account, storage_in_use, trace_context, webhooks,
+    limit_ranger, network_limits, pod_security, pod_topology_labels, policies, resource_quota,
+    route_warnings, service_account, storage_in_use, trace_context, webhooks,
 };
 use crate::request::{Context, Target, WriteOptions};
 use crate::server::ApiServer;
@@ -17,6 +17,7 @@ use crate::server::ApiServer;
 /// hooks of that kind, which `kontiki-registry` calls.
 static PLUGINS: &[(&str, &dyn Plugin)] = &[
     ("TraceContext", &trace_context::TraceContext),
+    ("NetworkLimits", &network_limits::NetworkLimits),
     ("RouteWarnings", &route_warnings::RouteWarnings),
     ("PolicyParamAccess", &policies::ParamAccess),
     ("LimitRanger", &limit_ranger::LimitRanger),

@@ -1,16 +1,18 @@
 //! Services of type LoadBalancer, if there is no other load balancer: they are reachable on their ports at the addresses of the
 //! nodes.
 //!
-//! Each port belongs to the oldest Service that asks for it. Ports that the machines themselves use are reserved, because the
-//! Service's rules would redirect the machines' own traffic to its pods. With `externalTrafficPolicy: Local`, only nodes that
-//! run a ready endpoint are listed.
+//! A Service keeps the ports that its status lists, and nodes serve no others. A free port goes to the oldest Service that asks
+//! for it. NodePorts and the machines' own ports are not free, because the Service's rules would redirect their traffic to its
+//! pods. With `externalTrafficPolicy: Local`, only nodes that run a ready endpoint are listed.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::Ingress;
-use kontiki_base::resources::{ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, NODES, SERVICES};
+use kontiki_base::resources::{
+    ENDPOINT_SLICES, INGRESS_CLASSES, INGRESSES, NODE_PORT_CLAIMS, NODES, SERVICES,
+};
 use kontiki_routes::gateway::{CLASSES, GATEWAYS, Gateway};
 use kontiki_routes::ingress;
 use serde_json::{Value, json};
@@ -22,6 +24,9 @@ use crate::network::service_endpoints::SERVICE_NAME;
 
 /// The maximum number of addresses per IP family in a status, which is enough for a client to find a live one.
 const MAX_ADDRESSES: usize = 8;
+/// The maximum number of ports of one Service, and of pairs of an address and a port, each of which its status lists.
+const MAX_PORTS: usize = 4096;
+const MAX_STATUS_PORTS: usize = 2 * MAX_PORTS;
 /// The label that excludes a node from load balancing.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The field in a Service's header that has its type, and the type of interest.
@@ -91,32 +96,58 @@ impl Controller for LoadBalancer {
         // Services that cannot be decoded keep their ports.
         taken.extend(undecodable.iter().flat_map(|it| held(it, &Ports::new())));
         let proxy_ports = proxy_ports(view);
-        for service in &services {
-            let requested = ports(service);
-            let held = held(&service.object, &requested);
-            // The first user keeps a port: a new Ingress does not take it from a Service, nor a new Service from an Ingress.
-            let mut contested = requested.intersection(&proxy_ports);
-            let is_free =
-                requested.is_disjoint(&taken) && contested.all(|port| held.contains(port));
-            let addresses = if is_free {
-                addresses(view, service, &nodes)
-            } else {
-                Vec::new()
+        // No Service takes a port from its holder, however old it is. If two hold the same, the older one keeps it.
+        let holdings: Vec<Ports> = services
+            .iter()
+            .map(|service| {
+                let mut held = held(&service.object, &ports(service));
+                held.retain(|port| taken.insert(port.clone()));
+                held
+            })
+            .collect();
+        for (service, held) in services.iter().zip(&holdings) {
+            let (requested, node_ports) = (ports(service), node_ports(service));
+            let is_foreign_node_port = |number: i32| {
+                let claim = view
+                    .snapshot
+                    .find(NODE_PORT_CLAIMS, "", &number.to_string());
+                claim.is_some() && !node_ports.contains(&number)
             };
-            if !is_free {
-                let message =
-                    "a port is already used by another LoadBalancer Service or by the nodes";
+            // The first user keeps a port: a new Ingress does not take it from a Service, nor a new Service from an Ingress.
+            let is_free = |port: &(String, i32)| {
+                !is_foreign_node_port(port.1)
+                    && (held.contains(port) || !taken.contains(port) && !proxy_ports.contains(port))
+            };
+            let refusal = match requested.iter().find(|port| !is_free(port)) {
+                Some((protocol, number)) => Some(format!(
+                    "{protocol} port {number} is already used by another Service or by the nodes; choose another port"
+                )),
+                None => (requested.len() > MAX_PORTS)
+                    .then(|| format!("a load balancer can have at most {MAX_PORTS} ports")),
+            };
+            let mut granted = requested;
+            if let Some(message) = refusal {
                 plan.warn(service, "SyncLoadBalancerFailed", message);
+                granted.retain(|port| held.contains(port) && is_free(port));
+            }
+            let mut addresses = Vec::new();
+            if let Some(n_fitting) = MAX_STATUS_PORTS.checked_div(granted.len()) {
+                addresses = self::addresses(
+                    view,
+                    service,
+                    &nodes,
+                    (n_fitting / 2).clamp(1, MAX_ADDRESSES),
+                );
             }
             // While no node is eligible, the Service keeps its status. A port released even briefly could be lost permanently.
-            let waits = is_free && addresses.is_empty() && !held.is_empty();
+            let waits = addresses.is_empty() && !granted.is_empty() && !held.is_empty();
             if !waits {
                 plan.edit_status(&service.object, |value| {
-                    set_status(value, &addresses, &requested)
+                    set_status(value, &addresses, &granted)
                 });
             }
-            if waits || !addresses.is_empty() {
-                taken.extend(requested);
+            if !addresses.is_empty() {
+                taken.extend(granted);
             }
         }
         Ok(plan)
@@ -187,7 +218,7 @@ fn is_load_balancer(service: &Object) -> bool {
 fn is_ours(service: &Service) -> bool {
     let class = service.spec.as_ref();
     let class = class.and_then(|spec| spec.load_balancer_class.as_ref());
-    class.is_none() && service.metadata.deletion_timestamp.is_none()
+    class.is_none()
 }
 
 fn has_addresses(object: &Object) -> bool {
@@ -198,8 +229,18 @@ fn has_addresses(object: &Object) -> bool {
     })
 }
 
+fn node_ports(service: &Service) -> BTreeSet<i32> {
+    let ports = service
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ports.iter().flatten());
+    ports.filter_map(|port| port.node_port).collect()
+}
+
+/// The ports that a Service asks for. One that is being deleted gives up all of them.
 fn ports(service: &Service) -> Ports {
-    let spec = service.spec.as_ref();
+    let is_deleted = service.metadata.deletion_timestamp.is_some();
+    let spec = service.spec.as_ref().filter(|_| !is_deleted);
     let ports = spec
         .and_then(|spec| spec.ports.as_deref())
         .unwrap_or_default();
@@ -242,7 +283,12 @@ impl<'a> NodeAddresses<'a> {
 }
 
 /// The addresses of the eligible nodes, or only `spec.loadBalancerIP` if it is one of them.
-fn addresses(view: &View<'_>, service: &Stored<Service>, nodes: &NodeAddresses<'_>) -> Vec<String> {
+fn addresses(
+    view: &View<'_>,
+    service: &Stored<Service>,
+    nodes: &NodeAddresses<'_>,
+    max_per_family: usize,
+) -> Vec<String> {
     let spec = service.spec.clone().unwrap_or_default();
     let serving = is_local(service).then(|| serving_nodes(view, service));
     let serves = |node: &str| serving.as_ref().is_none_or(|nodes| nodes.contains(node));
@@ -261,7 +307,7 @@ fn addresses(view: &View<'_>, service: &Stored<Service>, nodes: &NodeAddresses<'
         // Nodes on one machine have the same address.
         let mut last = None;
         let distinct = eligible.filter(|address| last.replace(*address) != Some(*address));
-        all.extend(distinct.take(MAX_ADDRESSES).map(str::to_owned));
+        all.extend(distinct.take(max_per_family).map(str::to_owned));
     }
     all
 }
@@ -301,10 +347,12 @@ fn internal_ip(node: &Node, is_ipv6: bool) -> Option<&str> {
 fn if_load_balancer(_: &View<'_>, object: &Object) -> Vec<WorkKey> {
     if is_load_balancer(object) {
         vec![WorkKey::singleton()]
-    } else if has_addresses(object) {
-        vec![WorkKey::for_object(object)]
     } else {
-        Vec::new()
+        let has_node_ports = object.header.field(TYPE) == Some("NodePort");
+        let own = has_addresses(object).then(|| WorkKey::for_object(object));
+        own.into_iter()
+            .chain(has_node_ports.then(WorkKey::singleton))
+            .collect()
     }
 }
 

@@ -73,6 +73,13 @@ pub fn route_warnings(snapshot: &Snapshot, object: &Value) -> impl Iterator<Item
     lasting.map(|problem| problem.message)
 }
 
+/// Why an Ingress or an HTTPRoute is too large for the nodes, if it is.
+pub fn route_excess(snapshot: &Snapshot, object: &Value) -> Option<String> {
+    let mut problems = problems(snapshot, object).into_iter();
+    let found = problems.find(|problem| problem.kind == ProblemKind::TooLarge);
+    found.map(|problem| problem.message)
+}
+
 fn problems(snapshot: &Snapshot, object: &Value) -> Vec<Problem> {
     let resolver = SnapshotResolver(snapshot);
     let found = match object["kind"].as_str() {

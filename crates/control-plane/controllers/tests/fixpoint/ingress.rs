@@ -132,6 +132,17 @@ fn load_balancers_and_ingresses_do_not_share_ports() {
     world.advance(1000);
     create_load_balancer(&mut world, "next", 5432);
     assert!(!has_address(&world, "next"));
+    let node_port =
+        &world.get("services", "default", "db").unwrap()["spec"]["ports"][0]["nodePort"];
+    for port in [json!(5432), node_port.clone()] {
+        world.edit_and_settle("services", "default", "first", |service| {
+            service["spec"]["ports"][0]["port"] = port.clone();
+        });
+        assert!(
+            !has_address(&world, "first") && has_address(&world, "db"),
+            "{port}"
+        );
+    }
     world.edit_and_settle("services", "default", "db", |service| {
         let spec = service["spec"].as_object_mut().unwrap();
         spec.retain(|field, _| field.starts_with("clusterIP") || field.starts_with("ipFamil"));

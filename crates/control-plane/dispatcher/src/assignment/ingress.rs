@@ -34,6 +34,8 @@ use crate::assignment::{removal, removals, subscribe_all};
 const DEBOUNCE: Duration = Duration::from_millis(10);
 /// The number of batches by which a session may lag behind. After that, it gets a complete assignment.
 const MAX_LAG_BATCHES: usize = 256;
+/// A Secret with more hosts is sent as several certificates, so that each fits into a message.
+const MAX_CERTIFICATE_HOSTS: usize = 4096;
 const INPUT_RESOURCES: [&ResourceId; 8] = [
     INGRESSES,
     INGRESS_CLASSES,
@@ -154,14 +156,19 @@ fn compute(snapshot: &Snapshot) -> (Assignments, BTreeSet<Key>) {
     add_ingresses(snapshot, &mut objects, &mut secrets);
     add_gateways(snapshot, &mut objects, &mut secrets);
     for (secret, hosts) in &mut secrets {
+        hosts.sort_unstable();
         hosts.dedup();
-        if !hosts.is_empty()
-            && let Some(object) = snapshot.get(secret)
-            && let Some(certificate) = certificate(&object, hosts.clone())
-        {
-            let namespace = Arc::clone(&secret.namespace);
-            let key = Key::new(CERTIFICATES, namespace, Arc::clone(&secret.name));
-            insert(&mut objects, key, &object, json_of(&certificate));
+        for (idx, hosts) in hosts.chunks(MAX_CERTIFICATE_HOSTS).enumerate() {
+            if let Some(object) = snapshot.get(secret)
+                && let Some(certificate) = certificate(&object, hosts.to_vec())
+            {
+                let name = match idx {
+                    0 => secret.name.to_string(),
+                    _ => format!("{}/{idx}", secret.name),
+                };
+                let key = Key::new(CERTIFICATES, Arc::clone(&secret.namespace), name);
+                insert(&mut objects, key, &object, json_of(&certificate));
+            }
         }
     }
     (objects, secrets.into_keys().collect())

@@ -1,16 +1,19 @@
 //! The claims on Service addresses: finds free addresses, and builds the operations that claim and release them.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use kontiki_apimachinery::field_error::FieldError;
 use kontiki_apimachinery::meta::Meta;
 use kontiki_base::random::Random;
-use kontiki_base::resources::{CLUSTER_IP_CLAIMS, IP_ADDRESSES, NODE_PORT_CLAIMS, ResourceId};
+use kontiki_base::resources::{
+    CLUSTER_IP_CLAIMS, IP_ADDRESSES, NODE_PORT_CLAIMS, ResourceId, SERVICES,
+};
 use kontiki_base::status::Status;
 use kontiki_scheme::kind::Kind;
-use kontiki_state::{Header, Key, Op, Precondition, Snapshot};
+use kontiki_state::{Header, Key, Object, Op, Precondition, Snapshot};
 use serde_json::{Value, json};
 
 use super::fields::Allocations;
@@ -34,6 +37,24 @@ pub(super) struct Allocator<'a> {
     service: Value,
     /// The addresses and ports that were already chosen for this Service.
     picked: BTreeSet<String>,
+    /// The ports that other Services' load balancers hold. They answer at the nodes' addresses, as NodePorts do.
+    balanced: OnceLock<BTreeSet<u64>>,
+}
+
+/// The port numbers in the status of a LoadBalancer Service.
+struct BalancedPorts(Vec<u64>);
+
+fn balanced_ports(service: &Object) -> Arc<BalancedPorts> {
+    let Ok(ports) = service.project(|service| {
+        let value = service.value();
+        let ports = value["status"]["loadBalancer"]["ingress"][0]["ports"].as_array();
+        let numbers = ports
+            .into_iter()
+            .flatten()
+            .filter_map(|it| it["port"].as_u64());
+        Ok::<_, Infallible>(BalancedPorts(numbers.collect()))
+    });
+    ports
 }
 
 impl<'a> Allocator<'a> {
@@ -46,6 +67,7 @@ impl<'a> Allocator<'a> {
             snapshot,
             service,
             picked: BTreeSet::new(),
+            balanced: OnceLock::new(),
         }
     }
 
@@ -62,6 +84,23 @@ impl<'a> Allocator<'a> {
         !self.picked.contains(name)
             && self.snapshot.find(resource, "", name).is_none()
             && (resource != CLUSTER_IP_CLAIMS || !is_reserved())
+            && (resource != NODE_PORT_CLAIMS || !self.is_balanced(name))
+    }
+
+    fn is_balanced(&self, port: &str) -> bool {
+        let balanced = self.balanced.get_or_init(|| {
+            let (own, mut ports) = (Meta::new(&self.service).uid(), BTreeSet::new());
+            for service in self
+                .snapshot
+                .by_field(SERVICES, "spec.type", "LoadBalancer")
+            {
+                if *service.header.uid != *own {
+                    ports.extend(balanced_ports(&service).0.iter().copied());
+                }
+            }
+            ports
+        });
+        port.parse().is_ok_and(|port: u64| balanced.contains(&port))
     }
 
     fn networks(&self, family: &str) -> Vec<Network> {

@@ -1,7 +1,7 @@
 //! Finds the pods behind the backends of routes. The proxy connects to pods directly and not to a Service's address, so that
 //! each request goes to a pod that is ready now.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::Bytes;
@@ -12,6 +12,7 @@ use kontiki_ingress::{Backends, Endpoints};
 use kontiki_routes::{Backend, Port};
 
 use crate::cache::{ObjectCache, parse};
+use crate::network::services::budget;
 
 /// The label that links an EndpointSlice to its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -24,9 +25,16 @@ pub struct Slices(BTreeMap<(String, String), (Bytes, EndpointSlice)>);
 
 impl Slices {
     pub fn backends(&mut self, cache: &ObjectCache, requested: &[Backend]) -> Backends {
+        // Many rules may name the same port, and many ports the same Service.
+        let mut wanted: HashMap<&str, HashMap<&str, HashMap<&Port, &Backend>>> = HashMap::new();
+        for backend in requested {
+            let services = wanted.entry(&backend.namespace).or_default();
+            let ports = services.entry(&backend.service).or_default();
+            ports.insert(&backend.port, backend);
+        }
         let mut before = std::mem::take(&mut self.0);
         for (key, json) in cache.list_json(resources::ENDPOINT_SLICES) {
-            if !requested.iter().any(|backend| backend.namespace == key.0) {
+            if !wanted.contains_key(key.0.as_str()) {
                 continue;
             }
             let existing = before.remove(&key).filter(|(old, _)| *old == json);
@@ -46,61 +54,99 @@ impl Slices {
             }
         }
         let mut backends = Backends::default();
-        for backend in requested {
-            let (namespace, name) = (&backend.namespace, &backend.service);
-            let service = cache.get::<Service>(resources::SERVICES, namespace, name);
-            if let Some(service) = service
-                && let Some(port) = port_of(&service, &backend.port)
-            {
-                let slices = by_service.get(&(namespace.as_str(), name.as_str()));
-                backends.insert(backend, endpoints(slices.map_or(&[], Vec::as_slice), port));
+        for (namespace, services) in &wanted {
+            for (name, ports) in services {
+                if let Some(service) = cache.get::<Service>(resources::SERVICES, namespace, name) {
+                    let slices = by_service.get(&(*namespace, *name));
+                    add_service(
+                        &mut backends,
+                        &service,
+                        slices.map_or(&[], Vec::as_slice),
+                        ports,
+                    );
+                }
             }
         }
         backends
     }
 }
 
-fn endpoints(slices: &[&EndpointSlice], port: &ServicePort) -> Endpoints {
-    let (mut ready, mut terminating) = (Vec::new(), Vec::new());
-    for slice in slices {
-        let ports = slice.ports.as_deref().unwrap_or_default();
-        let same = |name: &Option<String>| {
-            name.as_deref().unwrap_or_default() == port.name.as_deref().unwrap_or_default()
-        };
-        let number = ports
-            .iter()
-            .find(|port| same(&port.name))
-            .and_then(|port| port.port);
-        let Some(number) = number.and_then(|number| u16::try_from(number).ok()) else {
-            continue;
-        };
-        for endpoint in slice.endpoints.iter().flatten() {
-            let conditions = endpoint.conditions.clone().unwrap_or_default();
-            let addresses = endpoint
-                .addresses
-                .iter()
-                .filter_map(|it| it.parse::<IpAddr>().ok());
-            let addresses = addresses.map(|address| SocketAddr::new(address, number));
-            if conditions.ready != Some(false) {
-                ready.extend(addresses);
-            } else if conditions.serving == Some(true) {
-                terminating.extend(addresses);
-            }
+/// Adds the wanted ports of a Service, within the same budget as its rules in the kernel.
+fn add_service(
+    backends: &mut Backends,
+    service: &Service,
+    slices: &[&EndpointSlice],
+    wanted: &HashMap<&Port, &Backend>,
+) {
+    let addresses: Vec<_> = slices.iter().map(|slice| addresses(slice)).collect();
+    let mut by_name: HashMap<&str, Vec<(u16, &[Vec<IpAddr>; 2])>> = HashMap::new();
+    for (slice, addresses) in slices.iter().zip(&addresses) {
+        for port in slice.ports.iter().flatten() {
+            let number = port.port.and_then(|number| u16::try_from(number).ok());
+            let sources = by_name.entry(name_of(&port.name)).or_default();
+            sources.extend(number.map(|number| (number, addresses)));
         }
     }
-    // Fall back to terminating endpoints that still serve, as for a cluster IP.
-    if ready.is_empty() {
-        ready = terminating;
+    let n_endpoints: usize = addresses.iter().flatten().map(Vec::len).sum();
+    let limit = (budget::entries(wanted.len() + n_endpoints) / wanted.len()).max(1);
+    let mut remaining = wanted.clone();
+    let ports = service.spec.iter().flat_map(|it| it.ports.iter().flatten());
+    for port in ports {
+        let ServicePort {
+            name, app_protocol, ..
+        } = port;
+        let sources = by_name.get(name_of(name)).map_or(&[][..], Vec::as_slice);
+        let of_state = |state: usize| {
+            let mut found: Vec<SocketAddr> = sources
+                .iter()
+                .flat_map(|&(port, ips)| {
+                    ips[state].iter().map(move |ip| SocketAddr::new(*ip, port))
+                })
+                .take(limit)
+                .collect();
+            found.sort_unstable();
+            found.dedup();
+            found
+        };
+        for key in [
+            Port::Number(port.port),
+            Port::Name(name_of(name).to_owned()),
+        ] {
+            let Some(backend) = wanted
+                .get_key_value(&key)
+                .and_then(|it| remaining.remove(it.0))
+            else {
+                continue;
+            };
+            let mut ready = of_state(0);
+            // Fall back to terminating endpoints that still serve, as for a cluster IP.
+            if ready.is_empty() {
+                ready = of_state(1);
+            }
+            let is_h2c = app_protocol.as_deref() == Some(H2C);
+            backends.insert(backend, Endpoints::new(ready, is_h2c));
+        }
     }
-    ready.sort_unstable();
-    ready.dedup();
-    Endpoints::new(ready, port.app_protocol.as_deref() == Some(H2C))
 }
 
-fn port_of<'a>(service: &'a Service, requested: &Port) -> Option<&'a ServicePort> {
-    let ports = service.spec.as_ref()?.ports.as_deref().unwrap_or_default();
-    ports.iter().find(|port| match requested {
-        Port::Number(number) => port.port == *number,
-        Port::Name(name) => port.name.as_ref() == Some(name),
-    })
+fn name_of(name: &Option<String>) -> &str {
+    name.as_deref().unwrap_or_default()
+}
+
+/// The addresses of a slice's ready endpoints, and of those that are not ready but still serve.
+fn addresses(slice: &EndpointSlice) -> [Vec<IpAddr>; 2] {
+    let (mut ready, mut serving) = (Vec::new(), Vec::new());
+    for endpoint in slice.endpoints.iter().flatten() {
+        let conditions = endpoint.conditions.clone().unwrap_or_default();
+        let ips = endpoint
+            .addresses
+            .iter()
+            .filter_map(|it| it.parse::<IpAddr>().ok());
+        if conditions.ready != Some(false) {
+            ready.extend(ips);
+        } else if conditions.serving == Some(true) {
+            serving.extend(ips);
+        }
+    }
+    [ready, serving]
 }

@@ -3,10 +3,12 @@
 //! EndpointSlices are parsed once and kept in a compact form, so the cost of a change does not depend on the number of Services.
 //! Each address family is tracked separately, and ignores addresses of the other one.
 
+pub(crate) mod budget;
 mod hints;
 pub(super) mod nodes;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
@@ -18,13 +20,15 @@ use kontiki_apimachinery::network_policy::Policy;
 use kontiki_apimachinery::scheduling::OWN_NODE_RESOURCE;
 use kontiki_apimachinery::{label_selector, network_policy};
 use kontiki_base::resources;
+use kontiki_feed::SET_ASIDE_FIELD;
 use kontiki_network::{
-    Address, Change, Endpoint, Host, Ipv6Config, Isolation, Networks, NodeNetwork, Peer, Port,
-    Protocol, Service, ServiceName, Target,
+    Address, Change, Endpoint, Host, Ipv6Config, Isolation, NamedPorts, Networks, NodeNetwork,
+    Peer, Port, Protocol, Service, ServiceName, Target, Warning,
 };
 use kontiki_runtime::compose;
+use serde_json::Value;
 
-use crate::cache::{NetworkDelta, ObjectCache};
+use crate::cache::{NetworkDelta, ObjectCache, parse};
 use crate::network::NetworkManager;
 use crate::pod::PodExt as _;
 
@@ -46,6 +50,8 @@ pub struct Slices<A = Ipv4Addr> {
     /// The service of each slice, by namespace and name.
     services: BTreeMap<(String, String), ServiceName>,
     topology: Topology,
+    /// The Services that exceed their budget.
+    pub warnings: BTreeMap<ServiceName, Warning>,
 }
 
 impl<A> Default for Slices<A> {
@@ -54,6 +60,7 @@ impl<A> Default for Slices<A> {
             by_service: BTreeMap::new(),
             services: BTreeMap::new(),
             topology: Topology::default(),
+            warnings: BTreeMap::new(),
         }
     }
 }
@@ -103,7 +110,14 @@ impl<A: Address> Slices<A> {
         let change = |name: ServiceName| {
             let object =
                 cache.get::<ServiceObject>(resources::SERVICES, &name.namespace, &name.name);
-            let service = object.and_then(|object| self.service(&name, &object));
+            let mut service = object.as_ref().and_then(|it| self.service(&name, it));
+            let is_limited = service.as_mut().is_some_and(|it| self.add_endpoints(it));
+            self.warnings.remove(&name);
+            if is_limited {
+                let message = "this Service has too many combinations of ports, addresses and endpoints, so each node serves only some of them; split it";
+                let warning = Warning::for_service(&name, "ServiceTooLarge", message.to_owned());
+                self.warnings.insert(name.clone(), warning);
+            }
             (name, service)
         };
         touched.into_iter().map(change).collect()
@@ -134,6 +148,50 @@ impl<A: Address> Slices<A> {
         touched
     }
 
+    /// Fills in the endpoints of a Service's ports. Returns whether the Service had to be cut down to its budget.
+    fn add_endpoints(&self, service: &mut Service<A>) -> bool {
+        let slices = self.by_service.get(&service.name);
+        let mut by_port: BTreeMap<(String, Protocol), Vec<Source<'_, A>>> = BTreeMap::new();
+        let mut n_items = service.ports.len();
+        for slice in slices.into_iter().flat_map(BTreeMap::values) {
+            n_items += slice.endpoints.len();
+            for (name, protocol, number) in &slice.ports {
+                let sources = by_port.entry((name.clone(), *protocol)).or_default();
+                sources.push((*number, slice.endpoints.as_slice()));
+            }
+        }
+        let sources = |port: &Port<A>| {
+            let found = by_port.get(&(port.name.clone(), port.protocol));
+            found.map_or(&[][..], Vec::as_slice)
+        };
+        let n_ports = service.ports.len().max(1);
+        let mut is_limited = false;
+        if n_ports * service.external_addresses().count() > budget::MAX_ENTRIES {
+            service.external_ips.clear();
+            service.ingress_ips.truncate(budget::MAX_ENTRIES / n_ports);
+            is_limited = true;
+        }
+        let has_node_ports = service.ports.iter().any(|port| port.node_port.is_some());
+        let n_addresses = 1 + usize::from(has_node_ports) + service.external_addresses().count();
+        let mut n_allowed = budget::entries(n_items) / n_addresses;
+        if service.affinity.is_some() {
+            n_allowed = n_allowed.min(budget::MAX_AFFINITY_SETS);
+        }
+        let all = service.ports.iter().flat_map(sources);
+        let mut max_per_port = usize::MAX;
+        if all.map(|(_, endpoints)| endpoints.len()).sum::<usize>() > n_allowed {
+            max_per_port = (n_allowed / n_ports).max(1);
+            // Clients stay with the only endpoint anyway.
+            service.affinity = service.affinity.filter(|_| max_per_port > 1);
+            is_limited = true;
+        }
+        for port in &mut service.ports {
+            port.endpoints = endpoints(sources(port), max_per_port);
+        }
+        is_limited
+    }
+
+    /// A Service whose ports have no endpoints yet.
     fn service(&self, name: &ServiceName, object: &ServiceObject) -> Option<Service<A>> {
         let spec = object.spec.as_ref()?;
         let target = match spec.cluster_ip.as_deref() {
@@ -180,13 +238,26 @@ impl<A: Address> Slices<A> {
                 .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"))
                 .filter_map(|ingress| ingress.ip.as_deref()?.parse().ok())
                 .collect(),
+            ingress_ports: balancer
+                .into_iter()
+                .flatten()
+                .filter_map(|ingress| ingress.ports.as_deref().filter(|all| !all.is_empty()))
+                .map(|all| {
+                    let granted = all.iter();
+                    granted
+                        .filter_map(|it| {
+                            protocol(Some(&it.protocol)).zip(port_number(Some(it.port)))
+                        })
+                        .collect::<BTreeSet<_>>()
+                })
+                .reduce(|one, other| &one & &other),
             ingress_sources: parsed(&spec.load_balancer_source_ranges),
             external_ips: parsed(&spec.external_ips),
             health_check_port: port_number(spec.health_check_node_port),
             affinity,
             internal_local: local(&spec.internal_traffic_policy),
             external_local: local(&spec.external_traffic_policy),
-            ports: ports.filter_map(|port| self::port(port, &slices)).collect(),
+            ports: ports.filter_map(port).collect(),
             hosts: hosts.into_iter().collect(),
             networks: networks(object),
         })
@@ -201,29 +272,41 @@ fn networks(object: &ServiceObject) -> Option<Box<Networks>> {
     Some(Box::new(Networks { names, links }))
 }
 
-fn port<A: Address>(port: &ServicePort, slices: &[&Slice<A>]) -> Option<Port<A>> {
-    let protocol = protocol(port.protocol.as_deref())?;
-    let name = port.name.clone().unwrap_or_default();
-    let endpoints = slices.iter().flat_map(|slice| {
-        let served = slice
-            .ports
-            .iter()
-            .find(|it| it.0 == name && it.1 == protocol);
-        served.into_iter().flat_map(|&(_, _, port)| {
-            slice.endpoints.iter().map(move |served| {
-                let mut endpoint = served.endpoint.clone();
-                endpoint.port = port;
-                (endpoint, served.hints)
-            })
-        })
-    });
+fn port<A: Address>(port: &ServicePort) -> Option<Port<A>> {
     Some(Port {
-        endpoints: hints::select(endpoints.collect()),
-        name,
-        protocol,
+        name: port.name.clone().unwrap_or_default(),
+        protocol: protocol(port.protocol.as_deref())?,
         port: u16::try_from(port.port).ok()?,
         node_port: port_number(port.node_port),
+        endpoints: Vec::new(),
     })
+}
+
+/// The number of a port in a slice, and that slice's endpoints.
+type Source<'a, A> = (u16, &'a [SliceEndpoint<A>]);
+
+/// Up to `limit` endpoints of a port, which its slices contribute in equal shares.
+fn endpoints<A: Address>(sources: &[Source<'_, A>], limit: usize) -> Vec<Endpoint<A>> {
+    let mut all: Vec<_> = sources
+        .iter()
+        .flat_map(|&(port, endpoints)| {
+            let share = endpoints.iter().take(limit.div_ceil(sources.len()));
+            share.map(move |it| {
+                (
+                    Endpoint {
+                        port,
+                        ..it.endpoint.clone()
+                    },
+                    it.hints,
+                )
+            })
+        })
+        .collect();
+    if all.len() > limit {
+        all.sort_by_key(|(endpoint, _)| (!endpoint.ready, !endpoint.local));
+        all.truncate(limit);
+    }
+    hints::select(all)
 }
 
 /// `None` for a port that is unset, which 0 also means.
@@ -272,6 +355,12 @@ fn compact<A: Address>(slice: &EndpointSlice, topology: &Topology) -> Slice<A> {
             });
         }
     }
+    // A Service beyond its budget uses the first endpoints: the ready and local ones, and otherwise others on each node.
+    endpoints.sort_by_cached_key(|SliceEndpoint { endpoint, .. }: &SliceEndpoint<A>| {
+        let mut hasher = DefaultHasher::new();
+        (&topology.node, endpoint.ip).hash(&mut hasher);
+        (!endpoint.ready, !endpoint.local, hasher.finish())
+    });
     Slice {
         ports: ports.collect(),
         endpoints,
@@ -293,25 +382,37 @@ pub fn protocol(name: Option<&str>) -> Option<Protocol> {
 }
 
 pub fn policies(cache: &ObjectCache) -> Vec<Isolation> {
-    let policies = cache.list_with_names::<Policy>(network_policy::RESOURCE);
+    let policies = cache.list_json(network_policy::RESOURCE);
     if policies.is_empty() {
         return Vec::new();
     }
     let pods = cache.pods();
-    let isolation = |((namespace, name), policy): ((String, String), Policy)| {
-        let selected = pods.iter().filter(|(_, pod)| {
+    let pods: Vec<(&String, &Pod, NamedPorts)> = pods
+        .iter()
+        .filter(|(_, pod)| !pod.on_host_network())
+        .map(|(uid, pod)| (uid, &**pod, named_ports(pod).into()))
+        .collect();
+    let isolation = |((namespace, name), json): ((String, String), bytes::Bytes)| {
+        let policy: Policy = parse(&json)?;
+        let selected = pods.iter().filter(|(_, pod, _)| {
             pod.namespace() == namespace
-                && !pod.on_host_network()
                 && label_selector::matches(&policy.pods, pod.metadata.labels.as_ref())
         });
-        let selected = selected.map(|(uid, pod)| (uid.clone(), named_ports(pod)));
-        Isolation {
+        let selected = selected.map(|(uid, _, ports)| ((*uid).clone(), ports.clone()));
+        let has_rules = policy
+            .ingress
+            .iter()
+            .chain(&policy.egress)
+            .any(|it| !it.is_empty());
+        let fields = (!has_rules).then(|| parse::<Value>(&json)).flatten();
+        Some(Isolation {
             name: format!("{namespace}/{name}"),
             pods: selected.collect(),
+            set_aside: fields.and_then(|it| it[SET_ASIDE_FIELD].as_str().map(str::to_owned)),
             policy,
-        }
+        })
     };
-    policies.into_iter().map(isolation).collect()
+    policies.into_iter().filter_map(isolation).collect()
 }
 
 fn named_ports(pod: &Pod) -> Vec<(String, String, u16)> {

@@ -13,6 +13,7 @@
 
 mod compose;
 
+use std::collections::HashSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
@@ -27,6 +28,8 @@ use crate::{Address, Cidr};
 
 /// The TTL is short, so that names follow their Services closely. Repeated queries are cheap, because they stay on the node.
 const TTL: u32 = 5;
+/// The maximum number of records in one family's answer. No more fit into a message, so the answer is marked as truncated.
+const MAX_RECORDS: usize = 4096;
 /// Version of the specification that the names follow.
 const VERSION: &str = "1.1.0";
 
@@ -160,11 +163,11 @@ impl Zone {
             if service.target == Target::Virtual(ip) {
                 return Some(self.service_name(service));
             }
-            let host = service.hosts.iter().find(|host| host.ip == ip)?;
+            let host = service.host_at(ip)?;
             let has_name = service.target == Target::Headless || host.name.is_some();
             has_name.then(|| self.host_name(service, host))
         });
-        let names: Vec<Name> = names.collect();
+        let names: Vec<Name> = names.take(MAX_RECORDS).collect();
         let lookup = Lookup { zone: self, query };
         match names.is_empty() {
             false if query.kind == QTYPE::TYPE(TYPE::PTR) => {
@@ -227,11 +230,9 @@ fn merge(ipv4: Option<Answer>, ipv6: Option<Answer>) -> Answer {
     match (ipv4, ipv6) {
         (Some(Records(mut records, mut additional)), Some(Records(other, others))) => {
             for (all, new) in [(&mut records, other), (&mut additional, others)] {
-                for record in new {
-                    if !all.contains(&record) {
-                        all.push(record);
-                    }
-                }
+                let known: HashSet<&Record> = all.iter().collect();
+                let new: Vec<_> = new.into_iter().filter(|it| !known.contains(it)).collect();
+                all.extend(new);
             }
             Records(records, additional)
         }
@@ -262,7 +263,8 @@ struct Lookup<'a> {
 impl Lookup<'_> {
     fn records(&self, data: impl IntoIterator<Item = RData<'static>>) -> Answer {
         let name = &self.query.name;
-        let records = data.into_iter().map(|data| record(name.clone(), data));
+        let data = data.into_iter().take(MAX_RECORDS);
+        let records = data.map(|data| record(name.clone(), data));
         Answer::Records(records.collect(), Vec::new())
     }
 
@@ -321,12 +323,16 @@ impl Lookup<'_> {
     ) -> Answer {
         let mut targets = Vec::new();
         for port in service.ports.iter().filter(|port| matches(port)) {
+            let room = MAX_RECORDS - targets.len();
+            if room == 0 {
+                break;
+            }
             if let Target::Virtual(ip) = service.target {
                 targets.push((port.port, self.zone.service_name(service), ip));
                 continue;
             }
-            for end in port.endpoints.iter().filter(|end| end.ready) {
-                let host = service.hosts.iter().find(|host| host.ip == end.ip);
+            for end in port.endpoints.iter().filter(|end| end.ready).take(room) {
+                let host = service.host_at(end.ip);
                 let host = host.map(|host| self.zone.host_name(service, host));
                 targets.extend(host.map(|host| (end.port, host, end.ip)));
             }
@@ -339,7 +345,7 @@ impl Lookup<'_> {
         }
         let weight = 100 / targets.len().min(100) as u16;
         let mut records = Vec::new();
-        let mut additional = Vec::new();
+        let (mut additional, mut seen) = (Vec::new(), HashSet::new());
         for (port, target, ip) in targets {
             let srv = SRV {
                 priority: 0,
@@ -348,9 +354,9 @@ impl Lookup<'_> {
                 target: target.clone(),
             };
             records.push(record(self.query.name.clone(), RData::SRV(srv)));
-            let address = record(target, ip.record());
-            if !additional.contains(&address) {
-                additional.push(address);
+            // An address always has the same name.
+            if seen.insert(ip) {
+                additional.push(record(target, ip.record()));
             }
         }
         Answer::Records(records, additional)

@@ -18,7 +18,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::io::AsyncWriteExt as _;
 use tokio::process::Command;
 use tokio::sync::OwnedMutexGuard;
 
@@ -207,7 +206,7 @@ impl Plugins {
         }
         let request = request::request(plugin, record).to_string();
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let mut child = Command::new(self.paths.bin_dir.join(kind))
+        let child = Command::new(self.paths.bin_dir.join(kind))
             .env("CNI_COMMAND", command)
             .env("CNI_CONTAINERID", text(&record["sandbox"]))
             .env("CNI_NETNS", namespace)
@@ -220,14 +219,8 @@ impl Plugins {
             .kill_on_drop(true)
             .spawn()
             .map_err(|error| failed(format!("{kind}: {error}")))?;
-        if let Some(mut stdin) = child.stdin.take() {
-            // If the plugin does not read its input, its exit status reports the problem.
-            let _ = stdin.write_all(request.as_bytes()).await;
-        }
-        let output = tokio::time::timeout(TIMEOUT, child.wait_with_output()).await;
-        let output = output
-            .map_err(|_| failed(format!("{kind} timed out")))?
-            .map_err(failed)?;
+        let output = super::programs::communicate(child, request.as_bytes(), TIMEOUT).await;
+        let output = output.map_err(|error| failed(format!("{kind}: {error}")))?;
         let output_json: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         if output.status.success() {
             return Ok(output_json);

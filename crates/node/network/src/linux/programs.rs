@@ -1,44 +1,70 @@
 //! Runs the programs that configure the kernel (`nft`, `iptables`, `firewall-cmd`), never through a shell, and writes to `/proc/sys`.
 
-use std::process::Stdio;
+use std::io;
+use std::process::{Output, Stdio};
 use std::time::Duration;
 
 use tokio::io::AsyncWriteExt as _;
-use tokio::process::Command;
+use tokio::process::{Child, Command};
 
 use super::kernel;
 use crate::{Error, Result};
 
-/// How long `iptables` may wait for its lock, and `firewall-cmd` for its daemon.
+/// How long a program may run. `iptables` may wait for its lock, and `firewall-cmd` for its daemon.
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// The number of characters of `nft`'s complaint that are kept. It quotes the whole command, which may have megabytes.
+const MAX_COMPLAINT_CHARS: usize = 500;
 
 /// Runs one `nft` transaction.
 pub async fn nft(text: &str) -> Result<()> {
+    run_nft(&["-f", "-"], text).await
+}
+
+/// Has the kernel check an `nft` transaction without applying it.
+pub async fn check_nft(text: &str) -> Result<()> {
+    run_nft(&["--check", "-f", "-"], text).await
+}
+
+async fn run_nft(arguments: &[&str], text: &str) -> Result<()> {
     let failed = |reason: String| Error::Program {
         program: "nft",
         reason,
     };
-    let mut child = crate::container::nft()
-        .args(["-f", "-"])
+    let child = crate::container::nft()
+        .args(arguments)
         .stdin(Stdio::piped())
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| failed(format!("{error}; install the package nftables")))?;
-    if let Some(mut stdin) = child.stdin.take() {
-        let written = stdin.write_all(text.as_bytes()).await;
-        written.map_err(|error| failed(error.to_string()))?;
-    }
-    let output = child
-        .wait_with_output()
-        .await
-        .map_err(|error| failed(error.to_string()))?;
+    let output = communicate(child, text.as_bytes(), TIMEOUT).await;
+    let output = output.map_err(|error| failed(error.to_string()))?;
     if output.status.success() {
         return Ok(());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(failed(stderr.lines().take(3).collect::<Vec<_>>().join(" ")))
+    let complaint = stderr.lines().take(2).collect::<Vec<_>>().join(" ");
+    Err(failed(
+        complaint.chars().take(MAX_COMPLAINT_CHARS).collect(),
+    ))
+}
+
+/// Writes a child's input while it collects its output, so that neither pipe can block the other. A child that was spawned with
+/// `kill_on_drop` is killed after `limit`.
+pub async fn communicate(mut child: Child, input: &[u8], limit: Duration) -> io::Result<Output> {
+    let stdin = child.stdin.take();
+    let write = async move {
+        if let Some(mut stdin) = stdin {
+            // If the child does not read its input, its exit status reports the problem.
+            let _ = stdin.write_all(input).await;
+        }
+    };
+    let both = async { tokio::join!(write, child.wait_with_output()).1 };
+    tokio::time::timeout(limit, both).await.map_err(|_| {
+        let message = format!("it did not finish within {limit:?}");
+        io::Error::new(io::ErrorKind::TimedOut, message)
+    })?
 }
 
 pub async fn remove_table(family: &str, table: &str) -> Result<()> {
@@ -72,7 +98,7 @@ pub async fn run(program: &'static str, arguments: &[&str]) -> Result<Option<Out
                 complaint: stderr.lines().take(3).collect::<Vec<_>>().join(" "),
             }))
         }
-        Ok(Err(error)) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Ok(Err(error)) => Err(failed(error.to_string())),
         Err(_) => Err(failed(format!("it did not finish within {TIMEOUT:?}"))),
     }
@@ -114,4 +140,31 @@ pub fn set_sysctl(name: &str, value: &str) -> Result<()> {
         return Ok(());
     }
     std::fs::write(&path, value).map_err(|error| kernel(format!("set {name}={value}"), &error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn feed(program: &str, argument: &str, limit: Duration) -> io::Result<Output> {
+        let child = Command::new(program)
+            .arg(argument)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        communicate(child, &vec![0; 1 << 20], limit).await
+    }
+
+    #[tokio::test]
+    async fn child_that_does_not_read_its_input_times_out() {
+        let outcome = feed("sleep", "600", Duration::from_millis(10)).await;
+        assert_eq!(outcome.unwrap_err().kind(), io::ErrorKind::TimedOut);
+    }
+
+    #[tokio::test]
+    async fn child_may_write_before_it_has_read_everything() {
+        let output = feed("cat", "-", TIMEOUT).await.unwrap();
+        assert_eq!(output.stdout.len(), 1 << 20);
+    }
 }

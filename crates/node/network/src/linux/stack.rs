@@ -1,6 +1,12 @@
 //! The services of one address family: the desired state, and the state of the kernel.
+//!
+//! An update is one transaction, which fails as a whole. If the table cannot be created either, the Services and policies that
+//! `nft` rejects are found by bisection, and left out until they change.
 
-use std::collections::BTreeSet;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -9,12 +15,30 @@ use parking_lot::{Mutex, RwLock};
 
 use super::programs;
 use super::sweep::Sweeper;
+use crate::isolation::PolicyRules;
 use crate::services::ServiceName;
 use crate::services::catalog::Catalog;
 use crate::services::frame::Frame;
+use crate::services::ownership::Machine;
 use crate::services::rules::Rules;
 use crate::services::table::Table;
-use crate::{Address, Change, Result};
+use crate::{Address, Change, Protocol, Result, Warning};
+
+/// The maximum number of transactions that one search for rejected objects checks. The next update continues the search.
+const MAX_CHECKS: usize = 64;
+
+/// An object with rules of its own.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Object {
+    Service(ServiceName),
+    Policy(String),
+}
+
+struct Rejection {
+    warning: Warning,
+    /// The rules of a policy, which show when it changes.
+    rules: Option<Rules>,
+}
 
 pub struct Stack<A: Address> {
     /// The kernel's table; `None` if it is unknown. Held while `nft` runs.
@@ -25,6 +49,28 @@ pub struct Stack<A: Address> {
     /// Whether the catalog has received a complete list of Services.
     is_complete: AtomicBool,
     pub sweeper: Arc<Sweeper<A>>,
+    rejected: Mutex<BTreeMap<Object, Rejection>>,
+    /// The warnings of the last update, apart from those of rejected objects.
+    warnings: Mutex<Vec<Warning>>,
+}
+
+impl Rejection {
+    fn new(object: &Object, error: &crate::Error, mut policies: PolicyRules) -> Self {
+        let cause = format!("the node failed to apply its rules: {error}");
+        match object {
+            Object::Service(name) => {
+                let message = format!("this Service gets no traffic from this node: {cause}");
+                Self {
+                    warning: Warning::for_service(name, "ServiceNotApplied", message),
+                    rules: None,
+                }
+            }
+            Object::Policy(name) => Self {
+                warning: Warning::policy_set_aside(name, &cause),
+                rules: policies.allowed.remove(name),
+            },
+        }
+    }
 }
 
 impl<A: Address> Default for Stack<A> {
@@ -35,6 +81,8 @@ impl<A: Address> Default for Stack<A> {
             catalog: Arc::default(),
             is_complete: AtomicBool::new(false),
             sweeper: Arc::default(),
+            rejected: Mutex::default(),
+            warnings: Mutex::default(),
         }
     }
 }
@@ -53,45 +101,155 @@ impl<A: Address> Stack<A> {
         self.is_complete.fetch_or(complete, Ordering::SeqCst);
     }
 
+    /// The ports that Services ask for at external addresses.
+    pub fn external_ports(&self) -> BTreeSet<(Protocol, u16)> {
+        self.catalog
+            .read()
+            .all()
+            .filter(|service| service.external_addresses().next().is_some())
+            .flat_map(|service| &service.ports)
+            .map(|port| (port.protocol, port.port))
+            .collect()
+    }
+
+    pub fn warnings(&self) -> Vec<Warning> {
+        let mut warnings = self.warnings.lock().clone();
+        warnings.extend(self.rejected.lock().values().map(|it| it.warning.clone()));
+        warnings
+    }
+
     /// Updates the kernel's table, incrementally if possible.
-    pub async fn update(&self, frame: Frame<A>, isolation: impl Fn() -> Rules) -> Result<()> {
+    pub async fn update(
+        &self,
+        frame: Frame<A>,
+        machine: &Machine,
+        isolation: impl Fn() -> PolicyRules,
+    ) -> Result<()> {
         let mut applied = self.applied.lock().await;
         // This is read before the catalog, so that it also holds for the table.
         let is_complete = self.is_complete.load(Ordering::SeqCst);
-        if let Some(mut table) = applied.take_if(|table| *table.frame() == frame) {
-            let touched = std::mem::take(&mut *self.touched.lock());
-            // Adding an existing chain changes nothing, but fails if the table has been removed, which happens when a firewall
-            // is reloaded.
-            let mut text = format!("add chain {} {} refuse\n", A::NFT_FAMILY, frame.table);
-            text += &table.update(&self.catalog.read(), touched);
-            text += &table.isolate(isolation());
-            match programs::nft(&text).await {
-                Ok(()) => {
-                    let sweep = self.sweeper.plan(&table, false, is_complete);
-                    *applied = Some(table);
-                    drop(applied);
-                    self.sweeper.run(sweep).await;
-                    return Ok(());
-                }
-                // Another program has changed the table, so it is created again.
-                Err(error) => {
-                    tracing::warn!(%error, "failed to update the Service rules; recreating the table")
-                }
-            }
-        }
-        *applied = None;
-        self.touched.lock().clear();
-        let (mut table, mut text) = Table::new(frame);
-        {
-            let catalog = self.catalog.read();
-            text += &table.update(&catalog, catalog.all().map(|service| service.name.clone()));
-            text += &table.isolate(isolation());
-        }
-        programs::nft(&text).await?;
-        let sweep = self.sweeper.plan(&table, true, is_complete);
+        let touched = std::mem::take(&mut *self.touched.lock());
+        let policies = isolation();
+        let mut warnings = policies.warnings.clone();
+        self.rejected.lock().retain(|object, it| match object {
+            Object::Service(name) => !touched.contains(name),
+            Object::Policy(name) => policies.allowed.get(name) == it.rules.as_ref(),
+        });
+        let updated = match applied.take().filter(|table| *table.frame() == frame) {
+            Some(table) => self.amend(table, machine, touched, policies).await,
+            None => None,
+        };
+        let is_new = updated.is_none();
+        let table = match updated {
+            Some(table) => table,
+            None => self.recreate(&frame, machine, &isolation).await?,
+        };
+        warnings.extend_from_slice(table.warnings());
+        *self.warnings.lock() = warnings;
+        let sweep = self.sweeper.plan(&table, is_new, is_complete);
         *applied = Some(table);
         drop(applied);
         self.sweeper.run(sweep).await;
+        Ok(())
+    }
+
+    /// Applies the changes to an existing table. `None` if the table has to be created again.
+    async fn amend(
+        &self,
+        mut table: Table<A>,
+        machine: &Machine,
+        touched: BTreeSet<ServiceName>,
+        policies: PolicyRules,
+    ) -> Option<Table<A>> {
+        // Adding an existing chain changes nothing, but fails if the table has been removed, which happens when a firewall is
+        // reloaded.
+        let mut text = format!(
+            "add chain {} {} refuse\n",
+            A::NFT_FAMILY,
+            table.frame().table
+        );
+        text += &table.update(&self.catalog.read(), machine, touched);
+        text +=
+            &table.isolate(policies.merge(|name| self.is_accepted(&Object::Policy(name.into()))));
+        if let Err(error) = programs::nft(&text).await {
+            tracing::warn!(%error, "failed to update the Service rules; recreating the table");
+            return None;
+        }
+        Some(table)
+    }
+
+    async fn recreate(
+        &self,
+        frame: &Frame<A>,
+        machine: &Machine,
+        isolation: &impl Fn() -> PolicyRules,
+    ) -> Result<Table<A>> {
+        let (table, text) = self.build(frame, machine, isolation(), |it| self.is_accepted(it));
+        let Err(error) = programs::nft(&text).await else {
+            return Ok(table);
+        };
+        drop((table, text));
+        tracing::warn!(%error, "failed to create the table; looking for objects whose rules are rejected");
+        self.find_rejected(frame, machine, isolation).await?;
+        let (table, text) = self.build(frame, machine, isolation(), |it| self.is_accepted(it));
+        programs::nft(&text).await?;
+        Ok(table)
+    }
+
+    fn is_accepted(&self, object: &Object) -> bool {
+        !self.rejected.lock().contains_key(object)
+    }
+
+    /// A table with some of the objects, and the transaction that creates it.
+    fn build(
+        &self,
+        frame: &Frame<A>,
+        machine: &Machine,
+        policies: PolicyRules,
+        is_included: impl Fn(&Object) -> bool,
+    ) -> (Table<A>, String) {
+        let (mut table, mut text) = Table::new(frame.clone());
+        let catalog = self.catalog.read();
+        let names = catalog.all().map(|service| service.name.clone());
+        let included = names.filter(|name| is_included(&Object::Service(name.clone())));
+        text += &table.update(&catalog, machine, included);
+        text += &table.isolate(policies.merge(|name| is_included(&Object::Policy(name.into()))));
+        (table, text)
+    }
+
+    /// Records the objects that `nft` rejects. Fails if it rejects a table without any, because then no object is to blame.
+    async fn find_rejected(
+        &self,
+        frame: &Frame<A>,
+        machine: &Machine,
+        isolation: &impl Fn() -> PolicyRules,
+    ) -> Result<()> {
+        let transaction = |part: &[Object]| {
+            let is_included = |object: &Object| part.binary_search(object).is_ok();
+            self.build(frame, machine, isolation(), is_included).1
+        };
+        let empty = transaction(&[]);
+        programs::check_nft(&empty).await?;
+        let mut objects: Vec<Object> = (self.catalog.read().all())
+            .map(|service| Object::Service(service.name.clone()))
+            .collect();
+        objects.extend(isolation().allowed.into_keys().map(Object::Policy));
+        objects.retain(|object| self.is_accepted(object));
+        let mut parts = vec![objects.as_slice()];
+        for _ in 0..MAX_CHECKS {
+            let Some(part) = parts.pop() else { break };
+            let Err(error) = programs::check_nft(&transaction(part)).await else {
+                continue;
+            };
+            if let [object] = part {
+                // `nft` itself may have stopped working since the start of the search.
+                programs::check_nft(&empty).await?;
+                let rejection = Rejection::new(object, &error, isolation());
+                self.rejected.lock().insert(object.clone(), rejection);
+            } else {
+                parts.extend(<[_; 2]>::from(part.split_at(part.len() / 2)));
+            }
+        }
         Ok(())
     }
 

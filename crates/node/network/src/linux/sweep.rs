@@ -220,7 +220,7 @@ async fn blocking<T: Send + 'static>(
     outcome.inspect_err(warn).ok()
 }
 
-fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
+pub(super) fn ip_of(address: &SockaddrStorage) -> Option<IpAddr> {
     let ipv4 = address.as_sockaddr_in().map(|it| IpAddr::V4(it.ip()));
     ipv4.or_else(|| address.as_sockaddr_in6().map(|it| IpAddr::V6(it.ip())))
 }

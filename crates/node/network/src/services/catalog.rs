@@ -61,7 +61,7 @@ impl<A: Address> Catalog<A> {
         following.take_while(move |service| service.name.namespace == namespace)
     }
 
-    /// The Services that have an address as cluster IP, endpoint or external address, ordered by name.
+    /// The Services that have an address as cluster IP or endpoint, ordered by name.
     pub fn at(&self, ip: A) -> impl Iterator<Item = &Arc<Service<A>>> {
         let first = ServiceName {
             namespace: String::new(),
@@ -85,5 +85,4 @@ fn addresses<A: Address>(service: &Service<A>) -> impl Iterator<Item = A> {
     };
     own.into_iter()
         .chain(service.hosts.iter().map(|host| host.ip))
-        .chain(service.external_addresses())
 }

@@ -12,10 +12,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use super::flows::{Front, Place};
 use super::frame::{Frame, to_itself};
+use super::ownership::Socket;
 use super::pick::{FrontendKind, MASQUERADED, PICKED, PICKED_HERE, Pick};
 use super::slots::Slots;
 use super::{Port, Service, Target, affinity};
-use crate::{Address, Cidr, HostPort, SocketAddress, short_hash};
+use crate::{Address, HostPort, SocketAddress, short_hash};
 
 /// Chains, sets and elements that come and go with services.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -32,6 +33,27 @@ pub struct Rules {
 }
 
 impl Rules {
+    pub fn extend(&mut self, other: Self) {
+        self.chains.extend(other.chains);
+        self.sets.extend(other.sets);
+        self.elements.extend(other.elements);
+        self.picks.extend(other.picks);
+    }
+
+    /// Adds the chain that drops clients outside a Service's `loadBalancerSourceRanges`, and returns its name. All frontends share
+    /// it, so that the ranges are not repeated for each address and port.
+    fn add_source_filter<A: Address>(&mut self, service: &Service<A>) -> Option<String> {
+        if service.ingress_sources.is_empty() {
+            return None;
+        }
+        let sources = service.ingress_sources.iter().map(ToString::to_string);
+        let sources = sources.collect::<Vec<_>>().join(", ");
+        let name = format!("sources_{}", short_hash(&service.name.to_string(), 12));
+        let line = format!("{} saddr != {{ {sources} }} drop", A::NFT_FAMILY);
+        self.chains.insert(name.clone(), vec![line]);
+        Some(name)
+    }
+
     /// Lets pods with addresses from CNI plugins reach themselves through Services.
     pub fn add_hairpins<A: Address>(&mut self, ips: impl IntoIterator<Item = A>) {
         let ips = ips.into_iter();
@@ -88,18 +110,19 @@ fn host_port_key(front: Front) -> (Cow<'static, str>, String) {
 }
 
 impl<A: Address> Frame<A> {
-    /// The rules of a Service with these endpoint slots. `owns` says whether an external address and port belong to this
-    /// Service, because several may claim the same.
+    /// The rules of a Service with these endpoint slots. `owned` has its ports at external addresses.
     pub fn rules(
         &self,
         service: &Service<A>,
         slots: &[Slots<A>],
-        owns: impl Fn(A, &Port<A>) -> bool,
+        owned: &BTreeSet<Socket<A>>,
     ) -> Rules {
         let mut rules = Rules::default();
         let Target::Virtual(cluster_ip) = service.target else {
             return rules;
         };
+        let source_filter = rules.add_source_filter(service);
+        let balancers: BTreeSet<A> = service.ingress_ips.iter().copied().collect();
         for (port, slots) in service.ports.iter().zip(slots) {
             let sticky = service
                 .affinity
@@ -111,12 +134,9 @@ impl<A: Address> Frame<A> {
                     slots,
                     local,
                     external,
-                    sources: match kind {
-                        FrontendKind::Address(ip) if service.ingress_ips.contains(&ip) => {
-                            &service.ingress_sources
-                        }
-                        _ => &[],
-                    },
+                    source_filter: source_filter.as_deref().filter(
+                        |_| matches!(kind, FrontendKind::Address(ip) if balancers.contains(&ip)),
+                    ),
                 };
                 match &sticky {
                     Some(chains) => chains.add(self, &mut rules, &frontend),
@@ -131,7 +151,8 @@ impl<A: Address> Frame<A> {
             if port.node_port.is_some() {
                 add(FrontendKind::Node, service.external_local, true);
             }
-            for ip in service.external_addresses().filter(|ip| owns(*ip, port)) {
+            let is_owned = |ip: &A| owned.contains(&(*ip, port.protocol, port.port));
+            for ip in service.external_addresses().filter(is_owned) {
                 add(FrontendKind::Address(ip), service.external_local, true);
             }
         }
@@ -148,8 +169,8 @@ pub struct Frontend<'a, A = Ipv4Addr> {
     pub local: bool,
     /// Whether it is a NodePort, a load balancer address or an external IP.
     pub external: bool,
-    /// The allowed source ranges. Empty means all.
-    pub sources: &'a [Cidr<A>],
+    /// The chain that drops clients outside the allowed source ranges.
+    pub source_filter: Option<&'a str>,
 }
 
 impl<A: Address> Frontend<'_, A> {
@@ -165,15 +186,9 @@ impl<A: Address> Frontend<'_, A> {
     pub fn goto(&self, rules: &mut Rules, chain: &str) {
         let key = (self.kind.frontend_map().into(), self.key());
         let mut verdict = format!("goto {chain}");
-        if !self.sources.is_empty() {
-            let sources: Vec<String> = self.sources.iter().map(ToString::to_string).collect();
-            let chain_name = format!("from_{}", short_hash(&self.key(), 12));
-            let stop = format!(
-                "{} saddr != {{ {} }} drop",
-                A::NFT_FAMILY,
-                sources.join(", ")
-            );
-            let lines = vec![stop, verdict];
+        if let Some(filter) = self.source_filter {
+            let chain_name = format!("{filter}_{chain}");
+            let lines = vec![format!("jump {filter}"), verdict];
             verdict = format!("goto {chain_name}");
             rules.chains.insert(chain_name, lines);
         }

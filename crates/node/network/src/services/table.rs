@@ -11,11 +11,12 @@ use std::sync::Arc;
 use super::catalog::Catalog;
 use super::flows::{self, Endpoints, Front, Place, Translation};
 use super::frame::Frame;
+use super::ownership::{self, Machine, Ownership, Socket};
 use super::pick::Pick;
 use super::rules::Rules;
 use super::slots::Slots;
 use super::{Port, Protocol, Service, ServiceName, Target};
-use crate::Address;
+use crate::{Address, Warning};
 
 /// Elements per command. `nft` is faster with many elements in one command than with many commands.
 const ELEMENTS: usize = 4096;
@@ -28,14 +29,16 @@ pub struct Table<A = Ipv4Addr> {
     picks: BTreeSet<Pick>,
     applied: HashMap<ServiceName, ServiceRules<A>>,
     isolation: Rules,
+    /// The Services that did not get all their external ports in the last update.
+    warnings: Vec<Warning>,
 }
 
 /// The inputs from which a Service's current rules were generated.
 struct ServiceRules<A> {
     service: Arc<Service<A>>,
     slots: Vec<Slots<A>>,
-    /// For each external address and port, whether this Service owns it. Another one may take precedence.
-    external: Vec<bool>,
+    /// Its ports at external addresses.
+    owned: BTreeSet<Socket<A>>,
 }
 
 impl<A: Address> Table<A> {
@@ -49,6 +52,7 @@ impl<A: Address> Table<A> {
             picks: BTreeSet::new(),
             applied: HashMap::new(),
             isolation: Rules::default(),
+            warnings: Vec::new(),
         };
         (table, text)
     }
@@ -57,22 +61,28 @@ impl<A: Address> Table<A> {
         &self.frame
     }
 
+    pub fn warnings(&self) -> &[Warning] {
+        &self.warnings
+    }
+
     /// Updates Services from the catalog. Returns the transaction, which is empty if nothing has changed.
     pub fn update(
         &mut self,
         catalog: &Catalog<A>,
+        machine: &Machine,
         touched: impl IntoIterator<Item = ServiceName>,
     ) -> String {
         let mut touched: BTreeSet<ServiceName> = touched.into_iter().collect();
-        // Other Services that claim the same external address may gain or lose it.
-        for name in touched.clone() {
-            let before = self.applied.get(&name).map(|applied| &applied.service);
-            let now = catalog.get(&name.namespace, &name.name);
-            let addresses = before.into_iter().chain(now);
-            let rivals = addresses
-                .flat_map(|service| service.external_addresses())
-                .flat_map(|ip| catalog.at(ip));
-            touched.extend(rivals.map(|service| service.name.clone()));
+        let Ownership {
+            mut owned,
+            warnings,
+        } = ownership::assign(catalog, machine);
+        self.warnings = warnings;
+        // Other Services may gain or lose a port at an external address.
+        for (name, now) in &owned {
+            if self.applied.get(name).is_some_and(|it| it.owned != *now) {
+                touched.insert(name.clone());
+            }
         }
         let (mut old, mut new) = (Rules::default(), Rules::default());
         for name in touched {
@@ -81,7 +91,8 @@ impl<A: Address> Table<A> {
                 old.extend(before.rules(&self.frame));
             }
             if let Some(service) = catalog.get(&name.namespace, &name.name) {
-                let now = ServiceRules::new(catalog, service, before.as_ref());
+                let owned = owned.remove(&name).unwrap_or_default();
+                let now = ServiceRules::new(service, owned, before.as_ref());
                 new.extend(now.rules(&self.frame));
                 self.applied.insert(name, now);
             }
@@ -135,23 +146,19 @@ impl<A: Address> Table<A> {
 }
 
 impl<A: Address> ServiceRules<A> {
-    fn new(catalog: &Catalog<A>, service: &Arc<Service<A>>, before: Option<&Self>) -> Self {
+    fn new(service: &Arc<Service<A>>, owned: BTreeSet<Socket<A>>, before: Option<&Self>) -> Self {
+        let before: HashMap<(&str, Protocol), &Slots<A>> = before
+            .into_iter()
+            .flat_map(|before| before.service.ports.iter().zip(&before.slots))
+            .map(|(port, slots)| ((port.name.as_str(), port.protocol), slots))
+            .collect();
         let slots = |port: &Port<A>| {
-            let before = before.and_then(|before| before.slots_of(port));
-            Slots::new(port, before)
-        };
-        let has = |(ip, port): (_, &Port<A>)| {
-            let wants = |it: &Port<A>| it.protocol == port.protocol && it.port == port.port;
-            let mut all = catalog.at(ip);
-            // If several services claim it, the first by name gets it.
-            let first = all.find(|other| {
-                other.external_addresses().any(|it| it == ip) && other.ports.iter().any(wants)
-            });
-            first.is_some_and(|first| first.name == service.name)
+            let before = before.get(&(port.name.as_str(), port.protocol));
+            Slots::new(port, before.copied())
         };
         Self {
             slots: service.ports.iter().map(slots).collect(),
-            external: external(service).map(has).collect(),
+            owned,
             service: Arc::clone(service),
         }
     }
@@ -167,7 +174,7 @@ impl<A: Address> ServiceRules<A> {
             };
             let external = self.service.external_addresses();
             let addresses = std::iter::once(cluster_ip)
-                .chain(external.filter(|ip| self.owns(*ip, port)))
+                .chain(external.filter(|ip| self.owned.contains(&(*ip, port.protocol, port.port))))
                 .map(|ip| (Place::Service(ip.into()), port.port));
             let node = port.node_port.map(|port| (Place::NodePort, port));
             for (place, number) in addresses.chain(node) {
@@ -181,35 +188,8 @@ impl<A: Address> ServiceRules<A> {
         }
     }
 
-    /// Whether an external address belongs to this Service for one of its ports.
-    fn owns(&self, ip: A, port: &Port<A>) -> bool {
-        external(&self.service)
-            .zip(&self.external)
-            .any(|((of, at), has)| *has && of == ip && std::ptr::eq(at, port))
-    }
-
-    fn slots_of(&self, port: &Port<A>) -> Option<&Slots<A>> {
-        let same = |it: &Port<A>| it.name == port.name && it.protocol == port.protocol;
-        self.slots.get(self.service.ports.iter().position(same)?)
-    }
-
     fn rules(&self, frame: &Frame<A>) -> Rules {
-        frame.rules(&self.service, &self.slots, |ip, port| self.owns(ip, port))
-    }
-}
-
-/// All combinations of an external address and a port.
-fn external<A: Address>(service: &Service<A>) -> impl Iterator<Item = (A, &Port<A>)> {
-    let at = |ip| service.ports.iter().map(move |port| (ip, port));
-    service.external_addresses().flat_map(at)
-}
-
-impl Rules {
-    fn extend(&mut self, other: Self) {
-        self.chains.extend(other.chains);
-        self.sets.extend(other.sets);
-        self.elements.extend(other.elements);
-        self.picks.extend(other.picks);
+        frame.rules(&self.service, &self.slots, &self.owned)
     }
 }
 

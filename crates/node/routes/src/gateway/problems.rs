@@ -36,7 +36,12 @@ pub fn gateway_problems(gateway: &Gateway, resolver: &dyn ObjectResolver) -> Vec
 
 /// The problems of an HTTPRoute with the Gateways that Kontiki implements.
 pub fn route_problems(route: &HttpRoute, resolver: &dyn ObjectResolver) -> Vec<Problem> {
-    let parents = evaluate(route, resolver).parents;
+    let evaluated = evaluate(route, resolver);
+    if let Some(cause) = evaluated.excess {
+        let message = format!("this route is too large to be served: {cause}");
+        return vec![Problem::new(ProblemKind::TooLarge, message)];
+    }
+    let parents = evaluated.parents;
     let Some(first) = parents.first() else {
         return Vec::new();
     };

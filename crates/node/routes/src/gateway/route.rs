@@ -20,6 +20,8 @@ pub struct EvaluatedRoute {
     pub parents: Vec<ParentStatus>,
     /// The rules for the proxies.
     pub routes: Routes,
+    /// Set if the rules are too large for the nodes, which then get none.
+    pub excess: Option<String>,
 }
 
 /// The status of a route for one Gateway.
@@ -90,12 +92,23 @@ pub fn evaluate(route: &HttpRoute, resolver: &dyn ObjectResolver) -> EvaluatedRo
         }
         rule
     });
-    let routes = Routes {
+    let mut routes = Routes {
         created: crate::rule::created(&route.metadata),
         rules: rules.filter(|rule| !rule.listeners.is_empty()).collect(),
         annotated: None,
     };
-    EvaluatedRoute { parents, routes }
+    let excess = crate::limits::excess(&routes);
+    if let Some(cause) = &excess {
+        routes.rules.clear();
+        for parent in &mut parents {
+            parent.accepted = Err(ConditionReason::new("UnsupportedValue", cause));
+        }
+    }
+    EvaluatedRoute {
+        parents,
+        routes,
+        excess,
+    }
 }
 
 /// The listeners of a Gateway that a route attaches to.

@@ -20,6 +20,8 @@ use crate::{Backend, Host, Port, Problem};
 
 const AUTH_SECRET: &str = "auth-secret";
 const AUTH_URL: &str = "auth-url";
+/// The maximum size of the users' names and hashes. Nodes get a copy for each Ingress that names the Secret.
+const MAX_USERS_BYTES: usize = 256 * 1024;
 const DEFAULT_BURST_MULTIPLIER: u32 = 5;
 
 const AUTH_TYPE: Syntax<&str> = Syntax {
@@ -103,6 +105,13 @@ fn basic_auth(
         return None;
     };
     let (users, n_unusable) = users(&secret, is_map);
+    let sizes = users.iter().map(|(name, hash)| name.len() + hash.len());
+    if sizes.sum::<usize>() > MAX_USERS_BYTES {
+        let limit_kib = MAX_USERS_BYTES / 1024;
+        let cause = format!("{named}, which has more than {limit_kib} KiB of users; use auth-url");
+        annotations.close(AUTH_SECRET, cause);
+        return None;
+    }
     let formats = format!("MD5, bcrypt up to cost {MAX_BCRYPT_COST}, SHA-1, SHA-256 or SHA-512");
     if users.is_empty() {
         let place = if is_map { "" } else { " in its key \"auth\"" };

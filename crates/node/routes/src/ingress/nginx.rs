@@ -18,6 +18,8 @@ use crate::{Filter, Host, PathMatch, Problem, ProblemKind, RedirectFilter, Rule,
 
 /// The maximum number of regular expressions in one Ingress. The API server and every node compile each of them.
 const MAX_REGEXES: usize = 1000;
+/// The maximum number of those whose compiled size is out of proportion to their text.
+const MAX_LARGE_REGEXES: usize = 8;
 const DEFAULT_COOKIE: &str = "INGRESSCOOKIE";
 const DEFAULT_CORS_METHODS: &str = "GET, PUT, POST, DELETE, PATCH, OPTIONS";
 const DEFAULT_CORS_HEADERS: &str = "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization";
@@ -143,6 +145,7 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
         .iter_mut()
         .flat_map(|rule| &mut rule.matches)
         .map(|it| &mut it.path);
+    let mut n_large = 0;
     for (idx, path) in paths
         .filter(|it| matches!(it, PathMatch::Regex(_)))
         .enumerate()
@@ -151,9 +154,19 @@ fn check_regexes(rules: &mut [Rule], problems: &mut Vec<Problem>) {
             let cause = format!("it has more than {MAX_REGEXES} regular expressions; split it");
             problems.push(Problem::closed(cause));
         }
-        if idx >= MAX_REGEXES {
+        let mut compiled = (idx < MAX_REGEXES).then(|| path::compile_ordinary(path.text()));
+        if let Some(Err(regex::Error::CompiledTooBig(_))) = compiled {
+            n_large += 1;
+            compiled = (n_large <= MAX_LARGE_REGEXES).then(|| path::compile(path.text()));
+            if n_large == MAX_LARGE_REGEXES + 1 {
+                problems.push(Problem::closed(format!(
+                    "it has more than {MAX_LARGE_REGEXES} regular expressions with large counts; use + or * instead"
+                )));
+            }
+        }
+        if compiled.is_none() {
             *path = PathMatch::StartsWith(path::literal_prefix(path.text()).to_owned());
-        } else if let Err(error) = path::compile(path.text()) {
+        } else if let Some(Err(error)) = compiled {
             // The last line names the cause; the others draw the expression.
             let error = error.to_string();
             let cause = error

@@ -6,6 +6,9 @@ use ipnet::IpNet;
 use crate::policy::{Protocol, parse_network};
 use crate::template::{self, Part};
 
+/// The maximum number of variables in a template. Each may copy a whole header of a request.
+const MAX_VARIABLES: usize = 16;
+
 /// A parser, with a description of what it accepts.
 pub struct Syntax<T> {
     pub expected: &'static str,
@@ -64,12 +67,12 @@ pub const TEXT: Syntax<String> = Syntax {
 };
 
 pub const TEMPLATE: Syntax<String> = Syntax {
-    expected: "ASCII without spaces, with no variables but common ones such as $1, $host and $request_uri",
+    expected: "ASCII without spaces, with at most 16 variables, and only common ones such as $1, $host and $request_uri",
     parse: template,
 };
 
 pub const URL: Syntax<String> = Syntax {
-    expected: "a URL or an absolute path, with no variables but common ones such as $host and $request_uri",
+    expected: "a URL or an absolute path, with at most 16 variables, and only common ones such as $host and $request_uri",
     parse: |text| {
         let starts = [
             "http://",
@@ -135,7 +138,8 @@ pub fn one_of(text: &str, choices: &[&'static str]) -> Option<&'static str> {
 
 pub fn template(text: &str) -> Option<String> {
     let is_known = !template::parts(text).any(|part| matches!(part, Part::Unknown(_)));
-    (is_known && is_visible(text)).then(|| text.to_owned())
+    let is_short = text.matches('$').count() <= MAX_VARIABLES;
+    (is_known && is_short && is_visible(text)).then(|| text.to_owned())
 }
 
 fn token(text: &str) -> Option<String> {

@@ -278,3 +278,38 @@ fn traefik_entry_points_select_ports() {
     let secure = routes.rules[0].listeners.iter().map(|it| it.secure);
     assert_eq!(Vec::from_iter(secure), [true]);
 }
+
+#[test]
+fn ingress_that_would_outgrow_a_message_is_closed_and_keeps_its_paths() {
+    for n_paths in [6_000, MAX_ITEMS] {
+        let mut large = ingress("nginx", "/large", "");
+        let rules = large.spec.as_mut().unwrap().rules.as_mut().unwrap();
+        let mut long = rules[0].clone();
+        long.host = Some(vec!["a".repeat(60); 4].join("."));
+        let paths = &mut long.http.as_mut().unwrap().paths;
+        paths.resize(n_paths, paths[0].clone());
+        rules.push(long);
+        assert_eq!(kinds(&large), [ProblemKind::TooLarge]);
+        assert!(json!(routes(&large)).to_string().len() < 3 * json!(large).to_string().len());
+        let all = [ingress("nginx", "/", ""), large];
+        assert_eq!(policies(&all, "/large/x"), "/large");
+        assert_eq!(policies(&all, "/other"), "/");
+    }
+}
+
+#[test]
+fn expressions_and_templates_that_multiply_close_the_ingress() {
+    let is_closed = |path: &str, n_paths: usize, annotations: &str| {
+        let mut ingress = ingress("nginx", path, annotations);
+        let rules = ingress.spec.as_mut().unwrap().rules.as_mut().unwrap();
+        rules.resize(n_paths, rules[0].clone());
+        kinds(&ingress) == [ProblemKind::Closed]
+    };
+    let regex = "use-regex=true";
+    assert!(!is_closed("/v1/[0-9a-f]{32}(/|$)(.*)", 20, regex));
+    assert!(!is_closed("/a{1000}", 8, regex));
+    assert!(is_closed("/a{1000}", 9, regex));
+    assert!(is_closed(&"/(a)".repeat(33), 1, regex));
+    let target = format!("rewrite-target=/{}", "$uri".repeat(17));
+    assert!(is_closed("/", 1, &target));
+}

@@ -10,10 +10,17 @@ use k8s_openapi::api::networking::v1::{
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use kontiki_apimachinery::network_policy::{Peers, Policy, Port, PortNumbers, RESOURCE, Rule};
 use kontiki_apimachinery::selector::LabelSelector;
+use kontiki_controllers::policy_excess;
+use kontiki_feed::SET_ASIDE_FIELD;
 use kontiki_state::{Collection, Key, Object, Snapshot};
 
 use super::selections::{Endpoint, Query, Scope, SelectionId, Selections};
 use super::{PolicySet, ResolvedPolicy};
+
+/// The maximum number of addresses that are read for one policy. A pod counts for each peer that selects it.
+const MAX_ADDRESSES: usize = 1_000_000;
+/// The maximum size of a resolved policy, which must fit into a message to a node.
+const MAX_POLICY_BYTES: usize = kontiki_base::limits::RPC_MESSAGE_BYTES / 4 * 3;
 
 /// The resolved policies at the revision of the last `update`.
 #[derive(Default)]
@@ -54,6 +61,7 @@ impl Resolver {
             key: &key,
             selections: &mut self.selections,
             acquired: BTreeSet::new(),
+            n_addresses: 0,
         };
         let new = snapshot.get(&key).and_then(|object| builder.build(object));
         let acquired = builder.acquired;
@@ -83,16 +91,38 @@ struct Builder<'a> {
     key: &'a Key,
     selections: &'a mut Selections,
     acquired: BTreeSet<SelectionId>,
+    n_addresses: usize,
 }
 
 impl Builder<'_> {
     fn build(&mut self, object: Arc<Object>) -> Option<ResolvedPolicy> {
         let spec = object.typed::<NetworkPolicy>().ok()?.spec.clone();
-        let policy = self.policy(spec.unwrap_or_default());
+        let mut spec = spec.unwrap_or_default();
+        let mut excess = policy_excess(&spec);
+        if excess.is_some() {
+            (spec.ingress, spec.egress) = (None, None);
+        }
+        let mut policy = self.policy(spec);
+        let mut json = serde_json::to_vec(&policy).ok()?;
+        if self.n_addresses > MAX_ADDRESSES || json.len() > MAX_POLICY_BYTES {
+            excess = Some("its rules select too many pods in total; use fewer rules".to_owned());
+        }
+        if let Some(cause) = excess {
+            // Without rules, the policy still isolates its pods.
+            for rules in [&mut policy.ingress, &mut policy.egress]
+                .into_iter()
+                .flatten()
+            {
+                rules.clear();
+            }
+            let mut value = serde_json::to_value(&policy).ok()?;
+            value[SET_ASIDE_FIELD] = cause.into();
+            json = value.to_string().into_bytes();
+        }
         Some(ResolvedPolicy {
             object,
             pods: LabelSelector::from_object(&policy.pods).ok()?,
-            json: serde_json::to_vec(&policy).ok()?.into(),
+            json: json.into(),
         })
     }
 
@@ -176,12 +206,16 @@ impl Builder<'_> {
         };
         let mut endpoints = Vec::new();
         for (scope, pods) in selectors {
+            if self.n_addresses + endpoints.len() > MAX_ADDRESSES {
+                break;
+            }
             let port = port.clone();
             let query = Query { scope, pods, port };
             let id = self.selections.acquire(query, self.key, self.snapshot);
             self.selections.read(&id, &mut endpoints);
             self.acquired.insert(id);
         }
+        self.n_addresses += endpoints.len();
         // The stable sort only has to merge the sorted runs.
         endpoints.sort();
         endpoints.dedup();

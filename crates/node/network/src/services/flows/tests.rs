@@ -28,7 +28,11 @@ fn translation(services: &[Service], host_port: Option<u16>) -> Translation {
         .iter()
         .map(|it| (it.name.clone(), Some(it.clone())));
     catalog.apply(changes);
-    table.update(&catalog, services.iter().map(|it| it.name.clone()));
+    table.update(
+        &catalog,
+        &Default::default(),
+        services.iter().map(|it| it.name.clone()),
+    );
     let ports = host_port.into_iter().map(|port| HostPort {
         ip: None,
         protocol: Udp,

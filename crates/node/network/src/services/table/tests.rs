@@ -47,7 +47,7 @@ fn steps(states: impl IntoIterator<Item = Vec<Service>>) -> Vec<String> {
         let mut catalog = Catalog::default();
         catalog.apply(state.into_iter().map(|it| (it.name.clone(), Some(it))));
         let touched = before.into_iter().chain(names.clone());
-        texts.push(table.update(&catalog, touched));
+        texts.push(table.update(&catalog, &Machine::default(), touched));
         before = names;
     }
     texts
@@ -146,6 +146,16 @@ fn contested_external_address_moves_to_the_next_service() {
 }
 
 #[test]
+fn source_ranges_are_written_once_for_all_addresses() {
+    let mut restricted = service(vec![endpoint(2, 2)]);
+    restricted.ingress_ips = vec![[192, 0, 2, 1].into(), [192, 0, 2, 2].into()];
+    restricted.ingress_sources = vec!["198.51.100.0/24".parse().unwrap()];
+    let texts = steps([vec![restricted]]);
+    assert_eq!(texts[0].matches("198.51.100.0/24").count(), 1);
+    assert_eq!(texts[0].matches("8080 : goto sources_").count(), 2);
+}
+
+#[test]
 fn cni_pod_gets_a_hairpin_element() {
     let (mut table, text) = Table::new(Frame {
         n_pods: 0,
@@ -179,7 +189,7 @@ fn ipv6_has_its_own_table() {
     service.affinity = Some(Duration::from_secs(60));
     let mut catalog = Catalog::default();
     catalog.apply([(service.name.clone(), Some(service))]);
-    let text = table.update(&catalog, [v4.name]);
+    let text = table.update(&catalog, &Machine::default(), [v4.name]);
     for part in [
         "{ ip6 saddr }\n",
         " meta l4proto tcp dnat ip6 to [fd00:0:0:1::2]:8080\n",

@@ -166,3 +166,23 @@ fn pod_only_outdates_the_policies_whose_peers_it_changes() {
     assert_eq!(outdated_by("other", app("1")), "");
     assert_eq!(outdated_by("other", status("Running")), "");
 }
+
+#[test]
+fn stored_policy_beyond_the_limits_isolates_its_pods_and_allows_nothing() {
+    let cluster = TestCluster::new();
+    let rule = json!({
+        "to": vec![json!({"podSelector": {}}); 101],
+        "ports": vec![json!({"port": "http"}); 100],
+    });
+    let spec = json!({"podSelector": {}, "policyTypes": ["Egress"], "egress": [rule]});
+    cluster.put(RESOURCE, "default", "large", json!({"spec": spec}));
+    let mut resolver = Resolver::default();
+    resolver.update(&cluster.store.snapshot());
+    let sent = &resolver.resolved.values().next().unwrap().json;
+    let sent: Value = serde_json::from_slice(sent).unwrap();
+    assert_eq!(
+        (&sent["ingress"], &sent["egress"]),
+        (&Value::Null, &json!([]))
+    );
+    assert!(sent[SET_ASIDE_FIELD].is_string());
+}

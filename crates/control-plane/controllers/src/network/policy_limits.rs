@@ -1,0 +1,42 @@
+//! Limits on the work that one NetworkPolicy causes. Admission refuses a policy beyond them, and the dispatcher sets a stored one
+//! aside.
+
+use k8s_openapi::api::networking::v1::{NetworkPolicyPeer, NetworkPolicySpec};
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+
+/// Each rule is a chain and a set on the nodes.
+const MAX_RULES: usize = 5_000;
+/// Replicas follow the pods of each peer's selectors, and do so again for each named port of an egress rule.
+const MAX_SELECTOR_TERMS: usize = 10_000;
+
+/// Why a policy is too large, if it is.
+pub fn policy_excess(spec: &NetworkPolicySpec) -> Option<String> {
+    let (ingress, egress) = (spec.ingress.iter().flatten(), spec.egress.iter().flatten());
+    if ingress.clone().count() + egress.clone().count() > MAX_RULES {
+        return Some(format!("it has more than {MAX_RULES} rules; merge them"));
+    }
+    let of_ingress = ingress.map(|rule| terms(rule.from.as_deref()));
+    let of_egress = egress.map(|rule| {
+        let ports = rule.ports.iter().flatten();
+        let named = ports.filter(|it| matches!(it.port, Some(IntOrString::String(_))));
+        terms(rule.to.as_deref()).max(1) * (1 + named.count())
+    });
+    (of_ingress.chain(of_egress).sum::<usize>() > MAX_SELECTOR_TERMS).then(|| {
+        format!(
+            "its peers have more than {MAX_SELECTOR_TERMS} selectors, labels and values, counted again for each named egress port; use fewer selectors, or port numbers"
+        )
+    })
+}
+
+fn terms(peers: Option<&[NetworkPolicyPeer]>) -> usize {
+    peers
+        .into_iter()
+        .flatten()
+        .flat_map(|peer| peer.pod_selector.iter().chain(&peer.namespace_selector))
+        .map(|selector| {
+            let expressions = selector.match_expressions.iter().flatten();
+            let values = expressions.map(|it| 1 + it.values.iter().flatten().count());
+            1 + selector.match_labels.iter().flatten().count() + values.sum::<usize>()
+        })
+        .sum()
+}

@@ -1,0 +1,125 @@
+//! Finds the ports at which the machine's programs accept TCP connections or UDP datagrams, so that no Service takes them.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{BufRead as _, BufReader, ErrorKind};
+use std::net::IpAddr;
+
+use nix::ifaddrs::getifaddrs;
+
+use super::sweep::ip_of;
+use crate::services::ownership::Socket;
+use crate::{Protocol, handover};
+
+/// The states of a listening TCP socket and of an unconnected UDP socket, as `/proc` writes them.
+const TCP_LISTEN: &str = "0A";
+const UDP_UNCONNECTED: &str = "07";
+/// The control plane decides whether a Service or the Ingress proxy gets these ports. The proxy listens in either case.
+const PROXY_PORTS: [u16; 2] = [80, 443];
+
+/// The machine's sockets at some ports.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Listeners {
+    /// The ports that were looked for.
+    pub wanted: BTreeSet<(Protocol, u16)>,
+    pub sockets: BTreeSet<Socket<IpAddr>>,
+    /// The addresses of the machine's interfaces, except for the link-local ones, which come and go with pods.
+    pub own_ips: BTreeSet<IpAddr>,
+}
+
+impl Listeners {
+    pub fn find(wanted: BTreeSet<(Protocol, u16)>) -> Self {
+        if wanted.is_empty() {
+            return Self::default();
+        }
+        let is_proxy = |protocol, port| {
+            protocol == Protocol::Tcp && PROXY_PORTS.contains(&port) && handover::listens_at(port)
+        };
+        let sockets = [Protocol::Tcp, Protocol::Udp]
+            .into_iter()
+            .flat_map(|protocol| ["", "6"].map(|family| read(protocol, family)))
+            .flatten()
+            .filter(|&(_, protocol, port)| {
+                wanted.contains(&(protocol, port)) && !is_proxy(protocol, port)
+            })
+            .collect();
+        let own_ips = getifaddrs()
+            .inspect_err(|error| tracing::warn!(%error, "failed to list the machine's addresses"))
+            .into_iter()
+            .flatten()
+            .filter_map(|interface| ip_of(&interface.address?))
+            .filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))
+            .collect();
+        Self {
+            wanted,
+            sockets,
+            own_ips,
+        }
+    }
+}
+
+fn read(protocol: Protocol, family: &str) -> Vec<Socket<IpAddr>> {
+    let path = format!("/proc/thread-self/net/{}{family}", protocol.as_str());
+    let file = match File::open(&path) {
+        Ok(file) => file,
+        // The kernel has no IPv6.
+        Err(error) if error.kind() == ErrorKind::NotFound => return Vec::new(),
+        Err(error) => {
+            tracing::warn!(%error, path, "failed to list the machine's sockets");
+            return Vec::new();
+        }
+    };
+    let mut sockets = Vec::new();
+    for line in BufReader::new(file).lines().map_while(Result::ok).skip(1) {
+        let mut fields = line.split_ascii_whitespace();
+        let (local, state) = (fields.nth(1), fields.nth(1));
+        match (protocol, state) {
+            (Protocol::Tcp, Some(TCP_LISTEN)) | (Protocol::Udp, Some(UDP_UNCONNECTED)) => {
+                let address = local.and_then(parse_address);
+                sockets.extend(address.map(|(ip, port)| (ip, protocol, port)));
+            }
+            // The kernel lists listeners first. There may be very many connections after them.
+            (Protocol::Tcp, _) => break,
+            _ => {}
+        }
+    }
+    sockets
+}
+
+/// Parses `0100007F:0016`. An address is written as words of 32 bits in the machine's byte order.
+fn parse_address(text: &str) -> Option<(IpAddr, u16)> {
+    let (ip, port) = text.split_once(':')?;
+    let mut bytes = Vec::new();
+    for start in (0..ip.len()).step_by(8) {
+        let word = u32::from_str_radix(ip.get(start..start + 8)?, 16).ok()?;
+        bytes.extend(word.to_ne_bytes());
+    }
+    let ipv4 = <[u8; 4]>::try_from(&*bytes).map(IpAddr::from);
+    let ip = ipv4.or_else(|_| <[u8; 16]>::try_from(&*bytes).map(IpAddr::from));
+    Some((ip.ok()?.to_canonical(), u16::from_str_radix(port, 16).ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
+
+    use super::*;
+
+    #[test]
+    fn listeners_are_found_and_connections_are_not() {
+        let ip = Ipv4Addr::new(127, 0, 0, 9);
+        let (tcp, udp) = (TcpListener::bind((ip, 0)), UdpSocket::bind((ip, 0)));
+        let (tcp, udp) = (tcp.unwrap(), udp.unwrap());
+        let client = TcpStream::connect(tcp.local_addr().unwrap()).unwrap();
+        let [tcp_at, udp_at, client_at] =
+            [tcp.local_addr(), udp.local_addr(), client.local_addr()].map(Result::unwrap);
+        let [tcp, udp, client] = [
+            (tcp_at.ip(), Protocol::Tcp, tcp_at.port()),
+            (udp_at.ip(), Protocol::Udp, udp_at.port()),
+            (client_at.ip(), Protocol::Tcp, client_at.port()),
+        ];
+        let found = Listeners::find([tcp, udp, client].map(|it| (it.1, it.2)).into());
+        let is_found = [tcp, udp, client].map(|it| found.sockets.contains(&it));
+        assert_eq!(is_found, [true, true, false]);
+    }
+}
