@@ -79,7 +79,7 @@ fn add_service(
     wanted: &HashMap<&Port, &Backend>,
 ) {
     let addresses: Vec<_> = slices.iter().map(|slice| addresses(slice)).collect();
-    let mut by_name: HashMap<&str, Vec<(u16, &[Vec<IpAddr>; 2])>> = HashMap::new();
+    let mut by_name: HashMap<&str, Vec<(u16, &Addresses)>> = HashMap::new();
     for (slice, addresses) in slices.iter().zip(&addresses) {
         for port in slice.ports.iter().flatten() {
             let number = port.port.and_then(|number| u16::try_from(number).ok());
@@ -134,7 +134,9 @@ fn name_of(name: &Option<String>) -> &str {
 }
 
 /// The addresses of a slice's ready endpoints, and of those that are not ready but still serve.
-fn addresses(slice: &EndpointSlice) -> [Vec<IpAddr>; 2] {
+type Addresses = [Vec<IpAddr>; 2];
+
+fn addresses(slice: &EndpointSlice) -> Addresses {
     let (mut ready, mut serving) = (Vec::new(), Vec::new());
     for endpoint in slice.endpoints.iter().flatten() {
         let conditions = endpoint.conditions.clone().unwrap_or_default();
