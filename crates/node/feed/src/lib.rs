@@ -25,6 +25,8 @@ pub const COMPRESSED_RESOURCE: &str = "lz4.feed";
 pub const PATCH_RESOURCE: &str = "patches.feed";
 /// The condition that a Node has while its agent connects to replicas, but gets no assignments.
 pub const ASSIGNMENTS_CONDITION: &str = "kontiki.io/AssignmentsStalled";
+/// The field of an assigned NetworkPolicy that says why it is sent without its rules.
+pub const SET_ASIDE_FIELD: &str = "setAside";
 /// The label that links an EndpointSlice to its Service.
 pub const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
