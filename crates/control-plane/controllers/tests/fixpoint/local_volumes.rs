@@ -64,7 +64,6 @@ fn released_volume_stays_until_its_node_has_deleted_it_or_is_gone() {
     assert_eq!(volume["status"]["phase"], "Released");
 
     world.delete_and_settle("nodes", "", "n1");
-    world.advance(15_000);
     assert!(world.get(VOLUMES, "", &name).is_none());
 }
 

@@ -14,9 +14,6 @@ use crate::framework::nodes::is_ready;
 use crate::framework::prelude::*;
 use crate::storage::csi::{Call, Driver};
 
-/// How often a volume checks whether its node has become ready.
-const NODE_RETRY_MS: u64 = 15_000;
-
 /// Whether the built-in provisioner has created a volume. Only then is its directory subject to the reclaim policy `Delete`.
 pub fn is_provisioned(volume: &PersistentVolume) -> bool {
     let provisioner = annotation(volume.metadata.annotations.as_ref(), PROVISIONED_BY);
@@ -40,7 +37,6 @@ pub fn confirm(
         DirectoryState::Unknown => ("ControllerGetVolume", volume.object.revision.to_string()),
     };
     if !view.get::<Node>("", node)?.is_some_and(|it| is_ready(&it)) {
-        plan.requeue_after_ms(NODE_RETRY_MS);
         return Ok(());
     }
     let request = json!({"volume_id": handle});
@@ -77,7 +73,6 @@ pub fn delete(
     if !is_ready(&owner) {
         let message = format!("node {node} is not ready; if it is gone for good, delete the Node");
         plan.warn(volume, "VolumeFailedDelete", message);
-        plan.requeue_after_ms(NODE_RETRY_MS);
         return Ok(());
     }
     let request = json!({"volume_id": handle});
@@ -89,6 +84,15 @@ pub fn delete(
         Call::Failed { message, .. } => plan.warn(volume, "VolumeFailedDelete", message),
     }
     Ok(())
+}
+
+/// The local-path volumes on a node.
+pub fn volumes_of_node(view: &View<'_>, node: &Object) -> Vec<WorkKey> {
+    view.snapshot
+        .by_field(PERSISTENT_VOLUMES, "spec.nodeName", &node.key.name)
+        .iter()
+        .map(|volume| WorkKey::for_object(volume))
+        .collect()
 }
 
 /// Whether another PersistentVolume refers to the same directory.

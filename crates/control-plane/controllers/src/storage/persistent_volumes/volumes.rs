@@ -3,11 +3,13 @@
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use kontiki_apimachinery::volumes::claim_volume_name;
 use kontiki_base::resources::{
-    CSI_DRIVERS, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS,
+    CSI_DRIVERS, NODES, PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES, VOLUME_ATTACHMENTS,
 };
 use serde_json::{Value, json};
 
+use super::directories::volumes_of_node;
 use super::{BY_CONTROLLER, PROVISIONED_BY, annotation, csi, directories, local_path};
+use crate::framework::nodes::changes_reachability;
 use crate::framework::prelude::*;
 use crate::storage::csi::{volume_of_attachment, volumes_of_driver};
 
@@ -25,6 +27,8 @@ impl Controller for VolumePhases {
             // A volume can only be deleted after it has been detached.
             VOLUME_ATTACHMENTS => volume_of_attachment,
             CSI_DRIVERS => volumes_of_driver,
+            // Only a ready node can create or delete a directory.
+            NODES if changes_reachability => volumes_of_node,
         ]
     }
 
