@@ -132,11 +132,10 @@ fn load_balancers_and_ingresses_do_not_share_ports() {
     world.advance(1000);
     create_load_balancer(&mut world, "next", 5432);
     assert!(!has_address(&world, "next"));
-    let node_port =
-        &world.get("services", "default", "db").unwrap()["spec"]["ports"][0]["nodePort"];
-    for port in [json!(5432), node_port.clone()] {
+    world.claim_node_port(30_001);
+    for port in [5432, 30_001] {
         world.edit_and_settle("services", "default", "first", |service| {
-            service["spec"]["ports"][0]["port"] = port.clone();
+            service["spec"]["ports"][0]["port"] = json!(port);
         });
         assert!(
             !has_address(&world, "first") && has_address(&world, "db"),

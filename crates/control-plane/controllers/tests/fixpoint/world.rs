@@ -9,7 +9,7 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use kontiki_apimachinery::time;
 use kontiki_base::random::SeededRandom;
-use kontiki_base::resources::{PODS, ResourceId};
+use kontiki_base::resources::{NODE_PORT_CLAIMS, PODS, ResourceId};
 use kontiki_base::status::{Reason, Status};
 use kontiki_controllers::commit::commit;
 use kontiki_controllers::{
@@ -206,6 +206,16 @@ impl World {
             ownership: kontiki_registry::Ownership::AllFields,
         };
         self.commit(vec![write], false);
+    }
+
+    /// Claims a node port, as the API server does in the write of a Service.
+    pub fn claim_node_port(&mut self, port: u16) {
+        let claim = Op::Create {
+            key: Key::new(NODE_PORT_CLAIMS, "", port.to_string()),
+            header: kontiki_state::Header::default(),
+            bytes: "{}".into(),
+        };
+        assert!(self.apply(Proposal::batch(vec![claim])));
     }
 
     /// Adds a ready node whose heartbeat never expires.

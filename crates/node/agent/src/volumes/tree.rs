@@ -103,7 +103,7 @@ mod tests {
         fs::write(parent.join("outside/file"), "kept").unwrap();
         std::os::unix::fs::symlink(parent.join("outside"), parent.join("tree/link")).unwrap();
         let mut deepest = File::open(parent.join("tree")).unwrap();
-        for _ in 0..20_000 {
+        for _ in 0..40 * MAX_DEPTH {
             mkdirat(&deepest, "d", Mode::S_IRWXU).unwrap();
             deepest = open_dir(&deepest, OsStr::new("d")).unwrap();
         }
