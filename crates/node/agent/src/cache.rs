@@ -253,15 +253,6 @@ impl ObjectCache {
             })
             .collect()
     }
-
-    pub fn list_with_names<T: DeserializeOwned>(
-        &self,
-        resource: &ResourceId,
-    ) -> Vec<((String, String), T)> {
-        let all = self.list_json(resource).into_iter();
-        all.filter_map(|(name, json)| Some((name, parse(&json)?)))
-            .collect()
-    }
 }
 
 fn in_resource<'a>(
