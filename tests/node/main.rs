@@ -22,6 +22,7 @@ mod idle;
 mod ingress;
 mod install;
 mod kubelet;
+mod large_objects;
 mod load;
 mod local_volumes;
 mod node_containers;
