@@ -148,7 +148,7 @@ impl Change {
             format!("{RECORD_PREFIX}{}", key.namespace),
             format!("{}/{revision}", key.name),
         );
-        let record = Object::stored(record_key, revision, revision, Header::default(), bytes);
+        let record = Object::record(record_key, revision, bytes, after.unwrap_or(before));
         let record = record.with_creator(Some(Arc::clone(&by.user)));
         Self::from_parts(key, Arc::clone(&by.user), body, record)
     }

@@ -11,9 +11,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::Labels;
 
-/// Capacity of the pool. When it is full, strings that are not used elsewhere are removed. If too many remain, the pool is
-/// emptied, and later strings share a new copy.
+/// Capacity of the pool. Whenever it has doubled, strings that are not used elsewhere are removed. If more than half of this
+/// remain, the pool is emptied, and later strings share a new copy.
 const MAX_STRINGS: usize = 1 << 17;
+/// The smallest pool that is swept for unused strings.
+const MIN_SWEPT_STRINGS: usize = 1 << 12;
 /// Longer strings (such as image digests) are seldom repeated, so they are not shared.
 const MAX_LENGTH: usize = 256;
 /// The number of lists of labels in the pool. Equal lists mostly arrive together, so all are forgotten when it is reached.
@@ -24,6 +26,8 @@ const MAX_LIST_BYTES: usize = 4 << 10;
 #[derive(Default)]
 pub(crate) struct Interner {
     strings: HashSet<Arc<str>>,
+    /// The number of strings that the last sweep has left.
+    n_swept: usize,
     /// Lists of labels by their hash.
     lists: HashMap<u64, Labels>,
 }
@@ -42,11 +46,12 @@ impl Interner {
         if let Some(found) = self.strings.get(text) {
             return Arc::clone(found);
         }
-        if self.strings.len() >= MAX_STRINGS {
+        if self.strings.len() >= MIN_SWEPT_STRINGS.max(2 * self.n_swept) {
             self.strings.retain(|string| Arc::strong_count(string) > 1);
             if self.strings.len() >= MAX_STRINGS / 2 {
                 self.strings.clear();
             }
+            self.n_swept = self.strings.len();
         }
         debug_assert!(self.strings.len() < MAX_STRINGS);
         let text = Arc::<str>::from(text);
@@ -92,7 +97,7 @@ mod tests {
         for n in 0..=MAX_STRINGS {
             interner.intern(&n.to_string());
         }
-        assert!(interner.strings.len() <= MAX_STRINGS);
+        assert!(interner.strings.len() <= MIN_SWEPT_STRINGS);
         assert!(
             interner.strings.contains("default"),
             "strings in use must be kept"

@@ -113,6 +113,16 @@ impl Object {
         Self::from_content(key, revision, created, header, content, checksum)
     }
 
+    /// Like `stored`, for the record of a change, which repeats the bytes of the `changed` object.
+    pub(crate) fn record(key: Key, revision: Revision, bytes: Bytes, changed: &Self) -> Self {
+        let header = Header::default();
+        let Some(content) = changed.content.share_base(&bytes) else {
+            return Self::stored(key, revision, revision, header, bytes);
+        };
+        let checksum = checksum(&key, &header, &bytes);
+        Self::from_content(key, revision, revision, header, content, checksum)
+    }
+
     /// The same content under a later revision, such as that of its deletion.
     pub fn with_revision(&self, revision: Revision) -> Self {
         debug_assert!(revision >= self.revision);

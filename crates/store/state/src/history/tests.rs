@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_base::limits::OBJECT_BYTES;
+use kontiki_base::random::{Random as _, SeededRandom};
 use kontiki_base::resources::{CONFIG_MAPS, NAMESPACES, PODS, SECRETS};
 
 use super::*;
@@ -103,6 +104,25 @@ fn creation_keeps_its_user_without_a_record() {
     replica.apply(vec![update(&key, "running")]);
     assert_eq!(replica.disk.len(), 1);
     assert_eq!(replica.restarted().creator(&key).as_deref(), Some("ann"));
+}
+
+#[test]
+fn change_shares_the_memory_of_its_object() {
+    let (mut replica, key) = (Replica::default(), Key::new(CONFIG_MAPS, "shared", "web"));
+    let random = SeededRandom::new(1);
+    let words: Vec<_> = (0..300)
+        .map(|_| format!("{:016x}", random.bits()))
+        .collect();
+    let [before, after] = ["one", "two"].map(|version| words.concat() + version);
+    replica.write("ann", create(&key, &before));
+    replica.write("ann", update(&key, &after));
+    let memory_bytes = replica.changes(&key)[0].record().memory_bytes();
+    assert!(memory_bytes < before.len() / 8, "{memory_bytes}");
+    for replica in [replica.restarted(), replica] {
+        let (old, new) = replica.changes(&key)[0].objects();
+        assert_eq!(old.bytes(), before);
+        assert_eq!(new.unwrap().bytes(), after);
+    }
 }
 
 #[test]

@@ -24,11 +24,37 @@ const SHARED_BYTES: RangeInclusive<usize> = 512..=delta::MAX_BYTES;
 /// Objects only belong to one family if their sizes are equal after division by this. So a running pod does not get a pending
 /// one as its base, which lacks most of its status.
 const SIZE_STEP_BYTES: usize = 256;
-/// Families whose bases are remembered. If there are more, all are forgotten, and each gets a new base.
-const MAX_FAMILIES: usize = 1 << 14;
+/// The smallest table that is swept for families whose bases have been freed.
+const MIN_SWEPT_FAMILIES: usize = 1 << 12;
+
+static BASES: LazyLock<Mutex<Bases>> = LazyLock::new(Mutex::default);
 
 /// The latest base of each family.
-static BASES: LazyLock<Mutex<HashMap<Family, Weak<Bytes>>>> = LazyLock::new(Mutex::default);
+///
+/// A family is remembered for as long as its base is in use. Each rollout brings new families of
+/// pods. If those displaced the others, every Deployment and ReplicaSet would be stored whole from
+/// its next change on.
+#[derive(Default)]
+struct Bases {
+    by_family: HashMap<Family, Weak<Bytes>>,
+    /// The number of families that the last sweep has left.
+    n_swept: usize,
+}
+
+impl Bases {
+    fn get(&self, family: Family) -> Option<Arc<Bytes>> {
+        self.by_family.get(&family)?.upgrade()
+    }
+
+    fn insert(&mut self, family: Family, base: &Arc<Bytes>) {
+        if self.by_family.len() >= MIN_SWEPT_FAMILIES.max(2 * self.n_swept) {
+            self.by_family.retain(|_, base| base.strong_count() > 0);
+            self.n_swept = self.by_family.len();
+            self.by_family.shrink_to(2 * self.n_swept);
+        }
+        self.by_family.insert(family, Arc::downgrade(base));
+    }
+}
 
 /// A hash of what makes objects similar. If two families have the same hash, that only costs memory.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -47,18 +73,6 @@ impl Family {
         let size = size_bytes / SIZE_STEP_BYTES;
         (&key.resource, &key.namespace, group, size).hash(&mut hasher);
         Self(hasher.finish())
-    }
-
-    fn base(self) -> Option<Arc<Bytes>> {
-        BASES.lock().get(&self)?.upgrade()
-    }
-
-    fn set_base(self, base: &Arc<Bytes>) {
-        let mut bases = BASES.lock();
-        if bases.len() >= MAX_FAMILIES {
-            bases.clear();
-        }
-        bases.insert(self, Arc::downgrade(base));
     }
 }
 
@@ -107,19 +121,31 @@ impl Content {
     }
 
     fn in_family(family: Family, bytes: Bytes) -> Self {
-        if let Some(base) = family.base()
-            && let Some(delta) = delta::encode(&bytes, &base, bytes.len() / 2)
-        {
-            return Self {
-                base,
-                delta: Some(delta.into()),
-                expanded_bytes: bytes.len() as u16,
-                header_bytes: 0,
-            };
+        let base = BASES.lock().get(family);
+        if let Some(content) = base.and_then(|base| Self::delta(base, &bytes)) {
+            return content;
         }
         let whole = Self::whole(bytes);
-        family.set_base(&whole.base);
+        BASES.lock().insert(family, &whole.base);
         whole
+    }
+
+    /// Keeps other bytes as a delta against this content's base, if that takes at most half their size.
+    pub(super) fn share_base(&self, bytes: &[u8]) -> Option<Self> {
+        if !SHARED_BYTES.contains(&bytes.len()) || !SHARED_BYTES.contains(&self.base.len()) {
+            return None;
+        }
+        Self::delta(Arc::clone(&self.base), bytes)
+    }
+
+    fn delta(base: Arc<Bytes>, bytes: &[u8]) -> Option<Self> {
+        let delta = delta::encode(bytes, &base, bytes.len() / 2)?;
+        Some(Self {
+            base,
+            delta: Some(delta.into()),
+            expanded_bytes: bytes.len() as u16,
+            header_bytes: 0,
+        })
     }
 
     /// The size of the delta; `None` if the bytes are kept whole.
@@ -201,6 +227,18 @@ mod tests {
             drop(first);
             assert_eq!(second.bytes(), bytes);
         }
+    }
+
+    #[test]
+    fn short_lived_families_neither_displace_a_base_nor_pile_up() {
+        let mut bases = Bases::default();
+        let deployment = Arc::new(Bytes::new());
+        bases.insert(Family(0), &deployment);
+        for rollout in 1..100_000 {
+            bases.insert(Family(rollout), &Arc::new(Bytes::new()));
+            assert!(bases.by_family.len() <= MIN_SWEPT_FAMILIES);
+        }
+        assert!(Arc::ptr_eq(&bases.get(Family(0)).unwrap(), &deployment));
     }
 
     #[test]
