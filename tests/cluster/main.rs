@@ -25,6 +25,7 @@ mod plan_and_explain;
 mod reconfigure;
 mod safe_output;
 mod snapshot;
+mod store_quota;
 mod token_file;
 mod tracing;
 mod upgrade;

@@ -5,6 +5,7 @@ mod backup;
 mod brief;
 mod duration;
 mod gateway;
+pub mod memory;
 mod scheduling;
 mod shared_address;
 mod watch_history;
@@ -94,8 +95,10 @@ pub struct ServerConfig {
     /// Serves the web page at `/dashboard/`. The default is not written, so that older versions can read the file.
     #[serde(skip_serializing_if = "Clone::clone")]
     pub dashboard: bool,
-    /// Memory for the recent events of all kinds, in MiB; defaults to 256.
+    /// Memory for the recent events of all kinds, in MiB; defaults to 256, or an eighth of the replica's memory.
     pub watch_history_size: Option<u64>,
+    /// The size of all objects beyond which growth is refused, in MiB; follows the replica's memory by default.
+    pub store_quota: Option<u64>,
     /// Resources whose objects are encrypted on this replica's disk, like `secrets`, `widgets.example.com`, `*.apps`, `*.*`;
     /// empty for none.
     pub encryption_resources: Vec<String>,
@@ -255,6 +258,7 @@ impl Default for ServerConfig {
             allow_service_external_ips: false,
             dashboard: true,
             watch_history_size: None,
+            store_quota: None,
             encryption_resources: vec!["secrets".into()],
             encryption_keyring_file: None,
             audit_policy_file: None,
@@ -371,7 +375,7 @@ impl ServerConfig {
                 "the IPv6 network in cluster-cidr must be a /64 or larger, because each node gets a /64"
             );
         }
-        self.watch_history_bytes()?;
+        self.memory_budget(u64::MAX)?;
         self.complete_shared_address()?;
         self.encrypted_resources()?;
         self.event_ttl()?;

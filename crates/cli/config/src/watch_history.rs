@@ -8,11 +8,11 @@ use kontiki_state::WATCH_HISTORY_BYTES;
 use crate::{GatewayConfig, ServerConfig};
 
 /// The accepted sizes in MiB. The smallest has room for a few changes of the largest objects.
-const SIZES_MIB: RangeInclusive<u64> = 8..=1 << 20;
+pub(crate) const SIZES_MIB: RangeInclusive<u64> = 8..=1 << 20;
 
 impl ServerConfig {
-    /// The memory for the recent events of all kinds.
-    pub fn watch_history_bytes(&self) -> Result<usize> {
+    /// The memory for the recent events of all kinds, on a replica that has enough.
+    pub(crate) fn watch_history_bytes(&self) -> Result<usize> {
         to_bytes(self.watch_history_size)
     }
 }

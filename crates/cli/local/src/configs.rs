@@ -61,7 +61,11 @@ pub fn write(
     files::write_private(&tokens, line.as_bytes())?;
     files::create_private_dir(&layout.configs())?;
     for idx in 1..=settings.servers {
+        let previous =
+            kontiki_config::load::<ServerConfig>(&layout.config(&Settings::server_name(idx)));
         let config = ServerConfig {
+            // No flag sets this key, so it is the user's edit.
+            store_quota: previous.ok().and_then(|it| it.store_quota),
             pod_listen: pod_api.filter(|_| settings.containers.is_none()),
             pod_relay: pod_api.filter(|_| settings.containers.is_some()),
             ..server_config(layout, settings, idx, tokens.clone())

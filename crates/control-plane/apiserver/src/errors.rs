@@ -12,6 +12,7 @@ use kontiki_state::{Op, OpResult, Proposal, Revision};
 
 use crate::request::{Context, Target};
 use crate::server::ApiServer;
+use crate::verbs::write::quota_writer;
 
 /// Longest time that a request waits for a leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
@@ -19,13 +20,15 @@ const FIRST_RETRY: Duration = Duration::from_millis(20);
 const LAST_RETRY: Duration = Duration::from_millis(250);
 
 impl ApiServer {
-    /// Proposes a transaction. Retries while there is no leader.
+    /// Proposes a transaction, if the store has room for it. Retries while there is no leader.
     pub(crate) async fn propose(
         &self,
         context: &Context,
         ops: &[Op],
         lane: Lane,
     ) -> Result<Vec<OpResult>, Status> {
+        let (store, writer) = (self.store(), quota_writer(context, ops));
+        let _reservation = store.quota().reserve(&store.snapshot(), ops, writer)?;
         let id = self.options().random.bits();
         let mut attempts = self.attempts(context);
         loop {

@@ -55,6 +55,11 @@ pub struct HistoryOptions {
     pub limit: usize,
 }
 
+/// Whether a user is a node or a component of the control plane.
+pub(crate) fn is_component(user: &str) -> bool {
+    COMPONENTS.iter().any(|prefix| user.starts_with(prefix))
+}
+
 impl ApiServer {
     /// The operation that records `write` in the history, if it belongs there.
     pub(crate) fn attribution(&self, context: &Context, target: &Target, write: &Op) -> Option<Op> {
@@ -65,7 +70,7 @@ impl ApiServer {
         );
         if is_about_status
             || NEVER_RECORDED.contains(&&key.resource)
-            || COMPONENTS.iter().any(|prefix| user.starts_with(prefix))
+            || is_component(user)
             || self.store().snapshot().format() < format::HISTORY
         {
             return None;

@@ -344,7 +344,8 @@ impl<B: ReplicatedStore + Clone> Loop<B> {
             name: component,
             field_manager: CONTROLLERS[item.0].field_manager(),
         };
-        let (kinds, writer) = (self.kinds.clone(), self.options.component(snapshot, actor));
+        let (kinds, quota) = (self.kinds.clone(), self.backend.store().quota());
+        let writer = self.options.component(snapshot, actor).with_quota(quota);
         let mut preparing = Box::pin(async move {
             let committed = commit(&kinds, writer, plan.writes, plan.atomic).await;
             Prepared {

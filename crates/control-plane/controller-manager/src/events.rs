@@ -50,7 +50,9 @@ impl Events {
         if self.in_flight.is_some() || self.recorder.is_empty() {
             return;
         }
-        let mut writer = options.component(&backend.store().snapshot(), self.actor.clone());
+        let mut writer = options
+            .component(&backend.store().snapshot(), self.actor.clone())
+            .with_quota(backend.store().quota());
         let events = self.recorder.take(writer.registry.now_ms, BATCH_SIZE);
         let backend = backend.clone();
         self.in_flight = Some(Box::pin(async move {

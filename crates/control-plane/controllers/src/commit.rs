@@ -10,6 +10,7 @@ use kontiki_base::limits;
 use kontiki_base::status::{Reason, Status};
 use kontiki_kinds::Kinds;
 use kontiki_registry::Component;
+use kontiki_state::quota::Reservation;
 use kontiki_state::{Key, Op};
 
 use crate::framework::plan::{CreateReport, EventRecord, Propagation, Write};
@@ -26,6 +27,8 @@ pub struct Committed {
     pub ops: Vec<Op>,
     /// Whether `ops` ends with updates of quotas, and so must be proposed as one transaction.
     pub charges_quotas: bool,
+    /// The room for `ops` in the store's quota.
+    pub reservation: Reservation,
     /// Events to record if the operation at the index succeeds.
     pub success_events: Vec<(usize, EventRecord)>,
     /// Why admission or validation rejected writes.
@@ -93,6 +96,7 @@ pub async fn commit(
     }
     commit.result.charges_quotas = !commit.component.charges.is_empty();
     commit.result.ops.append(&mut commit.component.charges);
+    commit.result.reservation = commit.component.reservation;
     commit.result
 }
 

@@ -6,6 +6,7 @@ mod encryption;
 pub mod free_space;
 mod peer_call;
 pub mod revocations;
+pub mod store_usage;
 pub mod upgrades;
 
 use std::collections::HashMap;
@@ -296,6 +297,7 @@ impl ClusterService for Service {
         let response = self.interceptor.as_admin(method, &request, gather).await?;
         let (mut metadata, (status, free), extensions) = response.into_parts();
         free_space::write(&free, &mut metadata);
+        store_usage::write(self.consensus.store(), &mut metadata);
         Ok(Response::from_parts(metadata, status, extensions))
     }
 

@@ -14,6 +14,7 @@ use kontiki_scheme::admission::Requester;
 use kontiki_scheme::deletion::{Propagation, is_finalized};
 use kontiki_scheme::kind::{Kind, Subresource};
 use kontiki_scheme::managed_fields::{FieldManager, ManagedFieldsJson};
+use kontiki_state::quota::{Quota, Reservation, Writer};
 use kontiki_state::{Key, Object, Op, Snapshot};
 use serde_json::{Value, json};
 
@@ -37,6 +38,9 @@ pub struct Component {
     pub registry: Registry,
     /// Updates of ResourceQuotas. They must be committed in one transaction with the writes that caused them.
     pub charges: Vec<Op>,
+    /// The room that the writes take in the store's quota.
+    pub reservation: Reservation,
+    quota: Option<Quota>,
     actor: Actor,
     admission: Arc<dyn Admission>,
     last_created: Option<Defaulted>,
@@ -64,9 +68,20 @@ impl Component {
         Self {
             registry,
             charges: Vec::new(),
+            reservation: Reservation::default(),
+            quota: None,
             actor,
             admission,
             last_created: None,
+        }
+    }
+
+    /// Rejects writes for which the store has no room. Statuses are exempt, because they must tell
+    /// the truth about objects that exist.
+    pub fn with_quota(self, quota: &Quota) -> Self {
+        Self {
+            quota: Some(quota.clone()),
+            ..self
         }
     }
 
@@ -127,6 +142,7 @@ impl Component {
                 .await?;
         }
         let ops = validated.encode_with(managed_fields.as_ref())?.create();
+        self.reserve(&ops)?;
         self.charges = charges;
         Ok(ops)
     }
@@ -195,6 +211,9 @@ impl Component {
         } else {
             validated.encode()?.update(stored.revision)
         };
+        if subresource != Some(Subresource::Status) {
+            self.reserve(&ops)?;
+        }
         self.charges = charges;
         Ok(ops)
     }
@@ -266,6 +285,14 @@ impl Component {
                 Deletion::Unchanged => Vec::new(),
             },
         )
+    }
+
+    fn reserve(&mut self, ops: &[Op]) -> Result<(), Status> {
+        if let Some(quota) = &self.quota {
+            let reservation = quota.reserve(self.snapshot(), ops, Writer::System)?;
+            self.reservation.merge(reservation);
+        }
+        Ok(())
     }
 
     /// The mutating phase of admission: the kind's own hook, then the plugins.

@@ -4,12 +4,14 @@
 //! every replica ──report──▶ leader ──writes──▶ directory ─┬─▶ endpoints of the Service `kubernetes`
 //! (`reporter`)              (`coordinator`)               ├─▶ the list that agents, gateways and commands follow
 //!                                                         ├─▶ kubeconfigs and server certificates
+//!                                                         ├─▶ the store's quota (`quota`)
 //!                                                         └─▶ the holder renews the virtual IP (`virtual_ip`)
 //! ```
 //! It is a setting in the replicated state, and only written when something changes.
 
 mod clients;
 mod coordinator;
+mod quota;
 mod reporter;
 mod virtual_ip;
 
@@ -62,6 +64,8 @@ struct Entry {
     /// Where pods reach it; none if it only listens on loopback.
     address: Option<SocketAddrV4>,
     serving: bool,
+    /// The quota that its memory or config allows; none if its version has no quota.
+    quota_bytes: Option<usize>,
 }
 
 /// The addresses that stand for all replicas.
@@ -176,7 +180,7 @@ pub struct Tasks {
     /// The list for clients.
     pub list: watch::Receiver<WatchReplicasResponse>,
     virtual_ip: (oneshot::Sender<()>, JoinHandle<()>),
-    others: [JoinHandle<()>; 3],
+    others: [JoinHandle<()>; 4],
 }
 
 impl Tasks {
@@ -186,22 +190,24 @@ impl Tasks {
         consensus: &Consensus,
         contact: watch::Receiver<Contact>,
         connections: OpenConnections,
-    ) -> Self {
+    ) -> anyhow::Result<Self> {
         let reporter = Reporter::register(config, consensus, contact);
+        let quota = quota::Updater::new(config, consensus, reporter.clone())?;
         let (sender, list) = watch::channel(client_list(consensus));
         let kind = TaskKind::Housekeeping;
         let holder = Holder::new(consensus, reporter.clone(), config.listen, connections);
         let (stop, stopped) = oneshot::channel();
-        Self {
+        Ok(Self {
             list,
             virtual_ip: (stop, spawn(kind, holder.run(stopped))),
             others: [
                 spawn(kind, coordinator::run(consensus.clone())),
                 spawn(kind, reporter.clone().resolve_address(config.clone())),
                 spawn(kind, publish(consensus.clone(), sender)),
+                spawn(kind, quota.run()),
             ],
             reporter,
-        }
+        })
     }
 
     /// Records whether the replica's ports accept connections.

@@ -118,11 +118,9 @@ impl Replica {
         authentication: Authentication,
         backups: Option<backup::Schedule>,
     ) -> Result<Self> {
-        let history_bytes = config.watch_history_bytes()?;
-        consensus.store().set_event_budget(history_bytes);
         let connections = OpenConnections::default();
         let directory =
-            directory::Tasks::start(&config, &consensus, contact.clone(), connections.clone());
+            directory::Tasks::start(&config, &consensus, contact.clone(), connections.clone())?;
         authorities.set_addresses(Addresses::current(&config, &consensus));
         authorities.write_kubeconfig()?;
         let dispatcher = dispatcher(&config, &consensus)?;

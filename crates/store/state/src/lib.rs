@@ -5,7 +5,8 @@
 //! and generated names are therefore part of the entry. An entry passes through the modules in this order: `command` (its
 //! format) → `machine` (applies it) → `tree` and `snapshot` (copy-on-write objects and indexes) → `ring` (recent events for
 //! watches) → `store` (the handle through which the rest of a replica reads and watches). `relay` holds the recent events of a
-//! store in another process. `history` keeps the changes that users made, and `format` says what all replicas can read.
+//! store in another process. `history` keeps the changes that users made, `format` says what all replicas can read, and
+//! `quota` decides whether there is room for a write.
 //!
 //! Not here: tokio, a clock, randomness, disk, Kubernetes kinds, and objects stored as `serde_json::Value`.
 
@@ -21,6 +22,7 @@ mod labels;
 mod machine;
 mod object;
 mod outcome;
+pub mod quota;
 mod relay;
 pub mod resource_set;
 mod ring;

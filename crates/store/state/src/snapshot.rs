@@ -9,6 +9,7 @@ use imbl::{OrdMap, OrdSet};
 use kontiki_base::resources::ResourceId;
 
 use crate::history::Change;
+use crate::quota::Usage;
 use crate::tree::{Indexed, Path, PathRef, Tree, lookup};
 use crate::{INDEXED_FIELDS, Key, LogIndex, Object, Revision, Term};
 
@@ -25,6 +26,7 @@ pub struct Snapshot {
     pub(crate) term: Term,
     /// Wrapping sum of the hashes of all objects and changes. It does not depend on their order, and every write updates it.
     pub(crate) digest: u64,
+    pub(crate) usage: Usage,
 }
 
 impl Snapshot {
@@ -169,6 +171,8 @@ impl Snapshot {
                 self.owners.insert(Indexed { value, target });
             }
         }
+        let replaced = previous.map_or_else(Usage::default, Usage::of);
+        self.usage = self.usage.minus(replaced).plus(Usage::of(object));
         let removed = previous.map_or(0, Object::digest);
         self.digest = self
             .digest
@@ -182,6 +186,7 @@ impl Snapshot {
         tree.expect("a stored object's resource has a tree")
             .remove(object);
         self.unindex_owners(&object.header.owners, &object.key);
+        self.usage = self.usage.minus(Usage::of(object));
         self.digest = self.digest.wrapping_sub(object.digest());
     }
 

@@ -9,6 +9,7 @@ use kontiki_base::resources::ResourceId;
 use parking_lot::RwLock;
 
 use crate::interest::Interests;
+use crate::quota::Quota;
 use crate::ring::Holds;
 use crate::{
     Applied, Command, Event, Hold, Interest, Listener, LogIndex, Revision, Snapshot, State,
@@ -26,6 +27,7 @@ struct Shared {
     published: RwLock<Snapshot>,
     interests: Arc<Interests>,
     holds: Arc<Holds>,
+    quota: Quota,
 }
 
 impl Default for Store {
@@ -37,11 +39,14 @@ impl Default for Store {
 impl Store {
     pub fn new(state: State) -> Self {
         let published = RwLock::new(state.snapshot());
+        let quota = Quota::default();
+        quota.reset(state.current.usage());
         Self(Arc::new(Shared {
             state: RwLock::new(state),
             published,
             interests: Arc::default(),
             holds: Arc::default(),
+            quota,
         }))
     }
 
@@ -50,6 +55,7 @@ impl Store {
         let mut state = self.0.state.write();
         let applied = state.apply(index, term, command);
         let current = state.snapshot();
+        self.0.quota.record(current.usage());
         let before = std::mem::replace(&mut *self.0.published.write(), current);
         drop(state);
         METRICS.entries_total.inc();
@@ -72,6 +78,7 @@ impl Store {
         );
         new.rings.set_budget(state.rings.budget_bytes());
         let current = new.snapshot();
+        self.0.quota.reset(current.usage());
         let published = std::mem::replace(&mut *self.0.published.write(), current);
         let before = std::mem::replace(&mut *state, new);
         drop(state);
@@ -83,6 +90,11 @@ impl Store {
     /// A snapshot of all objects; cheap.
     pub fn snapshot(&self) -> Snapshot {
         self.0.published.read().clone()
+    }
+
+    /// The quota that writers check before they propose.
+    pub fn quota(&self) -> &Quota {
+        &self.0.quota
     }
 
     /// The revision of the last write.

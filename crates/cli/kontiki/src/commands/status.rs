@@ -2,6 +2,7 @@
 
 pub(super) mod backup;
 mod pod_network;
+pub(super) mod store;
 
 use anyhow::Result;
 use kontiki_client::grpc;
@@ -29,6 +30,7 @@ pub async fn run(args: Args) -> Result<()> {
     let status = cluster.get_status(GetStatusRequest {}).await;
     let status = status.map_err(grpc::status_error)?;
     let free = kontiki_grpc::free_space::read(status.metadata());
+    let store_usage = kontiki_grpc::store_usage::read(status.metadata());
     let status = status.into_inner();
     let backup = BackupStatus::get(&client_config).await?;
     let (n_nodes, has_leader) = (status.n_nodes, status.leader_id != 0);
@@ -48,6 +50,7 @@ pub async fn run(args: Args) -> Result<()> {
             "nodesReady": status.n_nodes_ready,
             "pods": status.n_pods,
             "podsRunning": status.n_pods_running,
+            "store": store_usage,
             "backup": backup.to_json(),
             "podNetwork": pod_network.to_json(),
         }));
@@ -68,6 +71,9 @@ pub async fn run(args: Args) -> Result<()> {
             println_styled!(Style::Bad.of(line));
         }
         None => {}
+    }
+    if let Some(usage) = &store_usage {
+        store::print(usage);
     }
     backup.print();
     let style = match status.n_nodes_ready {

@@ -11,13 +11,16 @@ use kontiki_replication::Lane;
 use kontiki_scheme::custom::CRD_RESOURCE;
 use kontiki_scheme::kind::Kind;
 use kontiki_scheme::managed_fields::FieldManager;
+use kontiki_state::quota::Writer;
 use kontiki_state::{Key, Object, Op, OpResult, Precondition};
 use serde_json::Value;
 
 use crate::authn::service_accounts;
+use crate::authz::MASTERS;
 use crate::errors::{
     conflict, definition_unavailable, first_failure, namespace_not_found, namespace_terminating,
 };
+use crate::history::is_component;
 use crate::request::{Context, MANAGER_BYTES, ResponseObject, Target, WriteOptions, WriteResponse};
 use crate::server::ApiServer;
 
@@ -35,6 +38,18 @@ pub(crate) fn lane(context: &Context, kind: &Kind) -> Lane {
 /// Whether a user is part of the system: its nodes and components, not the ServiceAccounts of workloads.
 fn is_system(user: &str) -> bool {
     user.starts_with("system:") && !user.starts_with(service_accounts::PREFIX)
+}
+
+/// Whose room in the store's quota a transaction takes. Administrators have that of the system in
+/// `kube-system`, because adding a replica and upgrading create objects there.
+pub(crate) fn quota_writer(context: &Context, ops: &[Op]) -> Writer {
+    let is_in_kube_system = |op: &Op| !op.writes() || &*op.key().namespace == "kube-system";
+    let user = &context.user;
+    if is_component(&user.name) || (user.is_in(MASTERS) && ops.iter().all(is_in_kube_system)) {
+        Writer::System
+    } else {
+        Writer::User
+    }
 }
 
 /// The field manager that a request's changes are tracked under: the one that it names, or else its client's user agent.

@@ -24,6 +24,7 @@ mod server_side_apply;
 mod service_account_admission;
 mod service_account_tokens;
 mod services;
+mod store_quota;
 mod update_verb;
 mod versions;
 mod watch_history;

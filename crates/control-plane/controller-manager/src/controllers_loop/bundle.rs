@@ -5,6 +5,7 @@ use kontiki_controllers::EventRecord;
 use kontiki_controllers::commit::Committed;
 use kontiki_replication::Lane;
 use kontiki_state::Op;
+use kontiki_state::quota::Reservation;
 
 use super::WorkItem;
 
@@ -17,6 +18,7 @@ pub(super) struct PlanOps {
     pub(super) has_rejections: bool,
     /// Whether the plan did not fit into one proposal, so that the key must be requeued.
     pub(super) is_truncated: bool,
+    _reservation: Reservation,
 }
 
 /// Writes of several plans for one lane.
@@ -55,6 +57,7 @@ impl Bundle {
             success_events: committed.success_events,
             has_rejections: !committed.rejections.is_empty(),
             is_truncated: committed.is_truncated,
+            _reservation: committed.reservation,
         });
     }
 }

@@ -203,6 +203,52 @@ async fn deployment_results_in_bound_pods_with_few_proposals() {
 }
 
 #[tokio::test(flavor = "current_thread")]
+async fn controllers_stop_at_their_reserve_of_the_quota_and_say_why() {
+    const QUOTA_BYTES: usize = 1 << 20;
+    let backend = LocalStore::default();
+    backend
+        .store
+        .quota()
+        .set_limit(kontiki_state::quota::Limit {
+            size_bytes: QUOTA_BYTES,
+            replica: "small".into(),
+        });
+    backend
+        .create("namespaces", json!({"metadata": {"name": "default"}}))
+        .await;
+    // They are reconciled against one snapshot, and the pods of each alone would fit.
+    for name in ["a", "b", "c", "d"] {
+        let labels = json!({"app": name});
+        let replica_set = json!({
+            "metadata": {"name": name, "namespace": "default"},
+            "spec": {"replicas": 10, "selector": {"matchLabels": labels},
+                "template": {
+                    "metadata": {"labels": labels, "annotations": {"note": "x".repeat(50_000)}},
+                    "spec": {"containers": [{"name": "c", "image": "i"}]}}},
+        });
+        backend.create("replicasets.apps", replica_set).await;
+    }
+    let options = Options {
+        only: Some(&["replicaset-controller"]),
+        ..options()
+    };
+    tokio::select! {
+        ended = run(backend.clone(), options, LEADER_TERM) => panic!("controllers ended: {ended:?}"),
+        () = backend.settle() => {}
+    }
+    let snapshot = backend.store.snapshot();
+    let percent = snapshot.usage().object_bytes * 100 / QUOTA_BYTES;
+    assert!((100..=110).contains(&percent), "{percent}%");
+    for resource in [REPLICA_SETS, EVENTS] {
+        let says_why = |it: Arc<Object>| it.value().to_string().contains("store is full");
+        assert!(
+            snapshot.list(resource, None, None).any(says_why),
+            "{resource}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "current_thread")]
 async fn new_leader_reconciles_during_its_relist() {
     let backend = LocalStore::default();
     backend

@@ -38,6 +38,7 @@ impl NodeWriter {
         let registry = Registry::new(replica.snapshot(), replica.now_unix_ms(), random);
         let actor = Actor::Node(Arc::clone(&self.node));
         Component::new(registry, actor, Arc::clone(&self.admission))
+            .with_quota(replica.backend.store().quota())
     }
 }
 

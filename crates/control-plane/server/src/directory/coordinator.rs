@@ -122,6 +122,11 @@ impl Directory {
                 // The membership tracks address changes at run time, while the report has the address from startup.
                 address: member.api_endpoint.parse().map_or(address, for_pods),
                 serving,
+                // A replica that is away has to hold all objects when it returns.
+                quota_bytes: match result {
+                    PollResult::Reported(report) => report.quota_bytes,
+                    PollResult::Missed | PollResult::Unreachable => previous.quota_bytes,
+                },
             }
         };
         let (shared, configured_by) = self.next_shared_address(results);

@@ -31,6 +31,8 @@ pub struct Report {
     pub shared: SharedAddress,
     /// The virtual IP that it is able to hold.
     pub can_hold: Option<SocketAddrV4>,
+    /// The quota of the store that its memory or config allows.
+    pub quota_bytes: Option<usize>,
 }
 
 /// The source of this replica's reports.
@@ -47,6 +49,7 @@ pub struct State {
     pub is_listening: bool,
     address: Option<SocketAddrV4>,
     pub can_hold: Option<SocketAddrV4>,
+    pub quota_bytes: Option<usize>,
 }
 
 impl Reporter {
@@ -93,6 +96,7 @@ impl Reporter {
             address: state.address,
             shared: self.shared.clone(),
             can_hold: state.can_hold,
+            quota_bytes: state.quota_bytes,
         }
     }
 }

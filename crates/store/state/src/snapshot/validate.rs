@@ -5,11 +5,12 @@ use std::sync::Arc;
 use imbl::OrdSet;
 
 use super::Snapshot;
+use crate::quota::Usage;
 use crate::tree::{Indexed, Path, Tree, value};
 use crate::{INDEXED_FIELDS, Object};
 
 impl Snapshot {
-    /// Checks that trees, indexes, revisions and the digest agree.
+    /// Checks that trees, indexes, revisions, the usage and the digest agree.
     pub(crate) fn validate(&self) -> Result<(), String> {
         if self.compacted > self.revision {
             return Err(format!(
@@ -17,7 +18,7 @@ impl Snapshot {
                 self.compacted, self.revision
             ));
         }
-        let (mut digest, mut n_owned) = (0u64, 0);
+        let (mut digest, mut n_owned, mut usage) = (0u64, 0, Usage::default());
         for (resource, tree) in &self.trees {
             let mut n_indexed = [0; INDEXED_FIELDS.len()];
             for (path, entry) in &tree.objects {
@@ -30,6 +31,7 @@ impl Snapshot {
                     return Err(format!("{object:?} beyond revision {}", self.revision));
                 }
                 self.validate_indexes(tree, object, &mut n_indexed)?;
+                usage = usage.plus(Usage::of(object));
                 n_owned += unique(&object.header.owners);
                 digest = digest.wrapping_add(object.digest());
             }
@@ -42,6 +44,12 @@ impl Snapshot {
         }
         for change in self.changes() {
             digest = digest.wrapping_add(change.record().digest());
+        }
+        if self.usage != usage {
+            return Err(format!(
+                "the objects have {usage:?}, counted {:?}",
+                self.usage
+            ));
         }
         if self.owners.len() != n_owned {
             return Err("the owner index has a dangling entry".into());

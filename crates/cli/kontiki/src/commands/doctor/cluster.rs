@@ -1,4 +1,4 @@
-//! The checks of the control plane: quorum, disks, certificates and backups.
+//! The checks of the control plane: quorum, disks, the store's quota, certificates and backups.
 
 use anyhow::Result;
 use kontiki_apimachinery::time::human_since;
@@ -6,6 +6,7 @@ use kontiki_base::clock::SystemClock;
 use kontiki_client::config::ClientConfig;
 use kontiki_client::grpc;
 use kontiki_grpc::free_space::{self, FreeBytes};
+use kontiki_grpc::store_usage::{self, StoreUsage};
 use kontiki_io::style::Style;
 use kontiki_proto::cluster::{
     GetBackupStatusResponse, GetCertificatesRequest, GetCertificatesResponse, GetStatusRequest,
@@ -16,6 +17,7 @@ use super::report::{Report, in_time};
 use super::{machine, workloads};
 use crate::commands::member;
 use crate::commands::status::backup::BackupStatus;
+use crate::commands::status::store;
 
 /// Renewal begins 30 days before the expiry, so a certificate with less than this has missed it.
 pub const RENEWAL_DUE_S: i64 = 21 * 24 * 60 * 60;
@@ -25,9 +27,12 @@ const OVERDUE_INTERVALS: u64 = 2;
 /// A cluster of `kontiki up` is not expected to have backups.
 pub async fn check(report: &mut Report, config: &ClientConfig, is_local: bool) {
     match in_time(status(config)).await {
-        Ok((status, free)) => {
+        Ok((status, free, usage)) => {
             if !check_replicas(report, &status, &free) {
                 return;
+            }
+            if let Some(usage) = &usage {
+                check_store(report, usage);
             }
         }
         Err(error) => report.skip("replicas", &error),
@@ -50,12 +55,15 @@ pub async fn check(report: &mut Report, config: &ClientConfig, is_local: bool) {
     workloads::check(report, config).await;
 }
 
-async fn status(config: &ClientConfig) -> Result<(GetStatusResponse, FreeBytes)> {
+async fn status(
+    config: &ClientConfig,
+) -> Result<(GetStatusResponse, FreeBytes, Option<StoreUsage>)> {
     let mut cluster = grpc::cluster(config).await?;
     let response = cluster.get_status(GetStatusRequest {}).await;
     let response = response.map_err(grpc::status_error)?;
     let free = free_space::read(response.metadata());
-    Ok((response.into_inner(), free))
+    let usage = store_usage::read(response.metadata());
+    Ok((response.into_inner(), free, usage))
 }
 
 async fn certificates(config: &ClientConfig) -> Result<GetCertificatesResponse> {
@@ -102,6 +110,17 @@ fn check_replicas(report: &mut Report, status: &GetStatusResponse, free: &FreeBy
         machine::disk_space(report, &format!("on {name}"), bytes);
     }
     has_quorum && status.leader_id != 0
+}
+
+fn check_store(report: &mut Report, usage: &StoreUsage) {
+    const CHECK: &str = "store";
+    for finding in store::findings(usage) {
+        match finding.style {
+            Style::Bad => report.error(CHECK, finding.text, finding.remedy),
+            Style::Warning => report.warn(CHECK, finding.text, finding.remedy),
+            _ => report.ok(CHECK, finding.text),
+        }
+    }
 }
 
 fn check_certificates(report: &mut Report, status: &GetCertificatesResponse, now_s: i64) {

@@ -1,0 +1,101 @@
+//! Sets the store's quota to the smallest that any member reports, because each holds all objects.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use kontiki_config::{ServerConfig, memory};
+use kontiki_consensus::Consensus;
+use kontiki_state::quota::Limit;
+use tokio::time::Instant;
+
+use super::reporter::Reporter;
+use super::{Directory, Ticker};
+
+/// How often the memory is looked up again. A cgroup's limit can change, and a node can be added.
+const MEMORY_PERIOD: Duration = Duration::from_secs(10);
+
+/// Keeps the limits of one replica's store up to date.
+pub struct Updater {
+    config: ServerConfig,
+    consensus: Consensus,
+    reporter: Arc<Reporter>,
+}
+
+impl Updater {
+    /// Sets the limits for the first time, so that no request is served without them.
+    pub fn new(
+        config: &ServerConfig,
+        consensus: &Consensus,
+        reporter: Arc<Reporter>,
+    ) -> Result<Self> {
+        let updater = Self {
+            config: config.clone(),
+            consensus: consensus.clone(),
+            reporter,
+        };
+        updater.follow_memory()?;
+        updater.follow_members();
+        Ok(updater)
+    }
+
+    /// Runs until it is aborted.
+    pub async fn run(self) {
+        let ticker = Ticker::new(&self.consensus);
+        let mut looked_up = Instant::now();
+        loop {
+            ticker.tick().await;
+            if looked_up.elapsed() >= MEMORY_PERIOD {
+                looked_up = Instant::now();
+                if let Err(error) = self.follow_memory() {
+                    tracing::warn!("failed to look up this replica's memory: {error:#}");
+                }
+            }
+            self.follow_members();
+        }
+    }
+
+    fn follow_memory(&self) -> Result<()> {
+        let memory_bytes = memory::of_replica(&self.config.data_dir)?;
+        let budget = self.config.memory_budget(memory_bytes)?;
+        self.consensus
+            .store()
+            .set_event_budget(budget.watch_history_bytes);
+        let previous = self
+            .reporter
+            .state()
+            .quota_bytes
+            .replace(budget.quota_bytes);
+        if previous != Some(budget.quota_bytes) {
+            let (memory_mib, quota_mib) = (memory_bytes >> 20, budget.quota_bytes >> 20);
+            tracing::info!(
+                memory_mib,
+                quota_mib,
+                "this replica's memory and store quota"
+            );
+        }
+        Ok(())
+    }
+
+    fn follow_members(&self) {
+        let directory = Directory::read(&self.consensus);
+        let own = self
+            .reporter
+            .state()
+            .quota_bytes
+            .map(|it| (it, self.config.name.clone()));
+        let others = self
+            .consensus
+            .members()
+            .into_iter()
+            .filter(|member| member.id != self.consensus.id())
+            .filter_map(|member| Some((directory.entry(member.id)?.quota_bytes?, member.name)));
+        if let Some((size_bytes, name)) = others.chain(own).min() {
+            let replica = name.into();
+            self.consensus.store().quota().set_limit(Limit {
+                size_bytes,
+                replica,
+            });
+        }
+    }
+}
