@@ -4,7 +4,6 @@
 //! The pods are started before there are Services, under nodes that share connections and ask for no network. Only then do the
 //! nodes connect as real ones do, because otherwise each of them would receive every single start.
 
-mod event_ttl;
 mod memory;
 mod recovery;
 mod rollouts;
@@ -28,7 +27,7 @@ use crate::report::{Results, Row, line};
 use crate::simulated::{Behaviour, Fleet, Link, wait_until_running};
 use crate::usage::CpuGauge;
 use crate::workloads::{PODS_PER_DEPLOYMENT, Workloads};
-use crate::{events, simulated};
+use crate::{events, reconfigure, simulated};
 
 /// `--count` is the number of pods.
 pub const BENCH: Bench =
@@ -41,6 +40,10 @@ const INFORMERS: usize = 10;
 const STARTS_PER_SECOND: u32 = 100;
 const DURATION_S: usize = 600;
 const APPS_PER_NAMESPACE: usize = 100;
+/// The room in the store for a pod and its share of the other objects.
+const QUOTA_BYTES_PER_POD: usize = 12 << 10;
+/// The quota whose room for Events holds those of one pod's start and stop.
+const QUOTA_BYTES_PER_START: usize = 16 << 10;
 /// Samples of the replicas' memory and term during the steady rollouts.
 const SAMPLES: u32 = 120;
 /// After the last rollout, what is still missing counts as lost once nothing has arrived for this long.
@@ -123,9 +126,11 @@ impl<'a> Cluster<'a> {
     async fn run(&self, progress: &Progress<'_>) -> Result<Results> {
         let started = Instant::now();
         if let Some(ttl) = self.load.event_ttl {
-            let restarting = self.set_event_ttl(ttl);
+            let restarting = reconfigure::set_event_ttl(self.layout, &self.replicas, ttl);
             progress.phase("setting event-ttl", restarting).await?;
         }
+        let rate = self.load.rate.unwrap_or(STARTS_PER_SECOND);
+        reconfigure::ensure_quota(self.layout, &self.replicas, self.quota_bytes(rate)).await?;
         let mut set_up = Vec::new();
         let mut record = |label: &'static str, row: Row| {
             progress.print(&line(label, &row));
@@ -153,7 +158,6 @@ impl<'a> Cluster<'a> {
         record("set-up", vec![("seconds", started.elapsed().as_secs_f64())]);
 
         self.fleet.set_behaviour(Behaviour::Complete);
-        let rate = self.load.rate.unwrap_or(STARTS_PER_SECOND);
         let rollouts = Rollouts::new(self.load, &self.workloads, rate);
         let mut results = progress
             .phase("rolling out", self.roll_out(&rollouts))
@@ -171,6 +175,17 @@ impl<'a> Cluster<'a> {
             Err(error) => results.with_failure(Some(format!("{error:#}"))),
         };
         Ok(results.with_failure(rollouts.first_failure()))
+    }
+
+    /// A quota with room for all objects, and for the Events that have not yet expired.
+    fn quota_bytes(&self, starts_per_second: u32) -> usize {
+        let lifetime = self
+            .load
+            .event_ttl
+            .unwrap_or(Duration::MAX)
+            .min(self.duration);
+        let n_starts = (lifetime * starts_per_second).as_secs() as usize;
+        self.workloads.n_pods * QUOTA_BYTES_PER_POD + n_starts * QUOTA_BYTES_PER_START
     }
 
     fn size(&self) -> Row {

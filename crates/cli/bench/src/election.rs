@@ -19,7 +19,7 @@ use crate::progress::Progress;
 use crate::replicas::Replicas;
 use crate::report::{Results, latency_stats};
 use crate::simulated::{Behaviour, Fleet, Link, node_name};
-use crate::workloads;
+use crate::{reconfigure, workloads};
 
 /// `--count` is the number of bound pods.
 pub const BENCH: Bench =
@@ -29,6 +29,8 @@ const PODS_PER_NODE: usize = 100;
 const PODS_PER_NAMESPACE: usize = 10_000;
 /// So many pods have the same labels and spec.
 const PODS_PER_APP: usize = 20;
+/// The room in the store for a pod and its share of a node.
+const QUOTA_BYTES_PER_POD: usize = 4 << 10;
 const ROUNDS: usize = 3;
 const ROUND_TIMEOUT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -39,6 +41,9 @@ async fn run_bench(load: &BenchParams) -> Result<Results> {
         replicas.all().len() > 1,
         "the election benchmark needs more than one replica"
     );
+    if let Some(layout) = &load.processes.local {
+        reconfigure::ensure_quota(layout, &replicas, load.count * QUOTA_BYTES_PER_POD).await?;
+    }
     let n_nodes = load
         .scale
         .nodes

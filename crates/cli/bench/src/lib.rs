@@ -32,6 +32,7 @@ mod params;
 mod pod_start;
 mod progress;
 mod raft;
+mod reconfigure;
 mod replicas;
 mod report;
 mod rollout;

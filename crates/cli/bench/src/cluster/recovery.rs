@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 use super::rollouts::Rollouts;
 use super::{Cluster, read};
 use crate::progress::{Progress, wait_for};
+use crate::reconfigure::restart;
 use crate::replicas::Replica;
 use crate::report::{Row, line};
 
@@ -64,16 +65,4 @@ impl Cluster<'_> {
             ),
         ])
     }
-}
-
-/// Returns the time until the replica is ready again.
-pub(super) async fn restart(replica: &Replica, process: &Process) -> Result<Duration> {
-    let started = Instant::now();
-    process.ensure("server")?;
-    let is_ready = || async {
-        process.check_running()?;
-        replica.client.get("/readyz").await?.check().map(|()| 1)
-    };
-    wait_for("ready replicas", 1, is_ready).await?;
-    Ok(started.elapsed())
 }
