@@ -1,5 +1,7 @@
 //! What `server`, `agent` and `gateway` have in common: the flags for joining, and the setup of the process.
 
+mod oom_score;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -8,6 +10,8 @@ use kontiki_local::process::DETACHED;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use serde::de::DeserializeOwned;
 use tokio::signal::unix::{SignalKind, signal};
+
+pub use self::oom_score::protect_from_oom_killer;
 
 /// The flags for joining a cluster.
 #[derive(Debug, clap::Args)]

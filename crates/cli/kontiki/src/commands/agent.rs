@@ -122,6 +122,7 @@ pub async fn run(args: Args) -> Result<()> {
             .await
             .context("failed to clean up this node");
     }
+    daemon::protect_from_oom_killer();
     pod_network::check(&config)?;
     ingress::check(&config)?;
     let mut learned = Vec::new();
@@ -258,7 +259,7 @@ fn node(config: &AgentConfig) -> Result<Node> {
         node_interface: config.node_interface.clone(),
         labels: labels(&config.labels)?,
         capacity: None,
-        reserved: reserved(&config.system_reserved)?,
+        reserved: reserved_with_replicas(config)?,
         static_pods: static_pods.or_else(|| Some(config.data_dir.join("static-pods"))),
         shutdown_grace_s: config.shutdown_grace_period,
         thresholds: thresholds(&config.eviction_hard)?,
@@ -276,6 +277,22 @@ fn plugins(config: &AgentConfig) -> Option<Cni> {
         bin_dir: config.cni_bin_dir.clone(),
         state_dir: config.data_dir.join("cni"),
     })
+}
+
+/// `system-reserved`. Unless it names memory, that of the machine's replicas is reserved.
+fn reserved_with_replicas(config: &AgentConfig) -> Result<Capacity> {
+    let mut reserved = reserved(&config.system_reserved)?;
+    if !config.system_reserved.contains_key("memory") {
+        reserved.memory_bytes = kontiki_config::memory::reserved_for_replicas(&config.data_dir)?;
+        if reserved.memory_bytes > 0 {
+            let memory_mib = reserved.memory_bytes >> 20;
+            tracing::info!(
+                memory_mib,
+                "reserving memory for the control plane on this machine"
+            );
+        }
+    }
+    Ok(reserved)
 }
 
 fn reserved(amounts: &BTreeMap<String, String>) -> Result<Capacity> {

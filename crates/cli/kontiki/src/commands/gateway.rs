@@ -50,6 +50,7 @@ pub async fn run(args: Args) -> Result<()> {
     let config = daemon::load_config(args.config.as_deref())?;
     let config = merge(args, config);
     preflight::gateway(&config).start("kontiki-gateway")?;
+    daemon::protect_from_oom_killer();
     let (data_dir, is_enabled) = (config.data_dir.clone(), config.remote_upgrade);
     upgrade::run(&data_dir, is_enabled, gateway::run(config.complete()?)).await
 }

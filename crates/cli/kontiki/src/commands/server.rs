@@ -71,6 +71,7 @@ pub async fn run(args: Args) -> Result<()> {
     let config_file = args.config.clone();
     let config = merge(args, daemon::load_config(config_file.as_deref())?);
     preflight::server(&config).start("kontiki-server")?;
+    daemon::protect_from_oom_killer();
     let config = config.complete()?;
     let data_dir = config.data_dir.clone();
     let is_enabled = config.remote_upgrade;
