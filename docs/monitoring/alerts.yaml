@@ -46,6 +46,28 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B of disk space left, and stops when it is used up"
           action: "Free space now: docs/operations.md, A disk fills up"
+      - alert: KontikiStoreQuotaLow
+        # All replicas hold the same objects, so there is one alert for the cluster. Gateways report a quota of 0.
+        expr: max(kontiki_store_size_bytes / (kontiki_store_quota_bytes > 0)) >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Objects use {{ $value | humanizePercentage }} of the store's quota"
+          action: "Delete objects, or raise the quota: docs/operations.md, The store fills up"
+      - alert: KontikiStoreNearlyFull
+        expr: max(kontiki_store_size_bytes / (kontiki_store_quota_bytes > 0)) >= 0.95
+        labels: { severity: critical }
+        annotations:
+          summary: "Objects use {{ $value | humanizePercentage }} of the store's quota, and new ones are refused at 100%"
+          action: "Make room now: docs/operations.md, The store fills up"
+      - alert: KontikiEventsQuotaLow
+        # Events may take half as much as the quota.
+        expr: max(kontiki_store_events_size_bytes / (kontiki_store_quota_bytes / 2 > 0)) >= 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Events use {{ $value | humanizePercentage }} of their room in the store, and new ones are dropped at 100%"
+          action: "Shorten event-ttl, or raise the quota: docs/operations.md, The store fills up"
       - alert: KontikiErrors
         expr: rate(kontiki_api_errors_total[5m]) > 0.01 * rate(kontiki_api_requests_total[5m])
         for: 5m

@@ -25,6 +25,12 @@ tests:
       - { series: 'kontiki_reconcile_errors_total{instance="r1"}', values: 0+30x60 }
       - { series: 'kontiki_disk_free_bytes{instance="r1"}', values: 10737418240x60 }
       - { series: 'kontiki_disk_free_bytes{instance="g1"}', values: 0x60 }
+      - { series: 'kontiki_store_size_bytes{instance="r1"}', values: 790x60 }
+      - { series: 'kontiki_store_events_size_bytes{instance="r1"}', values: 390x60 }
+      - { series: 'kontiki_store_quota_bytes{instance="r1"}', values: 1000x60 }
+      - { series: 'kontiki_store_size_bytes{instance="g1"}', values: 0x60 }
+      - { series: 'kontiki_store_events_size_bytes{instance="g1"}', values: 0x60 }
+      - { series: 'kontiki_store_quota_bytes{instance="g1"}', values: 0x60 }
       # 30 days after the end of the test.
       - { series: 'kontiki_certificate_expires_seconds{instance="r1"}', values: 2593800x60 }
       - { series: 'kontiki_certificate_expires_seconds{instance="g1"}', values: 0x60 }
@@ -35,6 +41,9 @@ tests:
       - { eval_time: 30m, alertname: KontikiReplicaLags }
       - { eval_time: 30m, alertname: KontikiDiskLow }
       - { eval_time: 30m, alertname: KontikiDiskNearlyFull }
+      - { eval_time: 30m, alertname: KontikiStoreQuotaLow }
+      - { eval_time: 30m, alertname: KontikiStoreNearlyFull }
+      - { eval_time: 30m, alertname: KontikiEventsQuotaLow }
       - { eval_time: 30m, alertname: KontikiErrors }
       - { eval_time: 30m, alertname: KontikiOverloaded }
       - { eval_time: 30m, alertname: KontikiAuditIncomplete }
@@ -165,6 +174,39 @@ tests:
             exp_annotations:
               summary: r1 has 100MiB of disk space left, and stops when it is used up
               action: "Free space now: docs/operations.md, A disk fills up"
+
+  - name: the store fills up
+    interval: 30s
+    input_series:
+      - { series: 'kontiki_store_size_bytes{instance="r1"}', values: 850x15 990x15 }
+      - { series: 'kontiki_store_events_size_bytes{instance="r1"}', values: 450x30 }
+      - { series: 'kontiki_store_quota_bytes{instance="r1"}', values: 1000x30 }
+      # A replica that is starting has loaded its objects, but has no quota yet.
+      - { series: 'kontiki_store_size_bytes{instance="r2"}', values: 850x30 }
+      - { series: 'kontiki_store_quota_bytes{instance="r2"}', values: 0x30 }
+    alert_rule_test:
+      - { eval_time: 6m, alertname: KontikiStoreNearlyFull }
+      - eval_time: 6m
+        alertname: KontikiStoreQuotaLow
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: Objects use 85% of the store's quota
+              action: "Delete objects, or raise the quota: docs/operations.md, The store fills up"
+      - eval_time: 6m
+        alertname: KontikiEventsQuotaLow
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: Events use 90% of their room in the store, and new ones are dropped at 100%
+              action: "Shorten event-ttl, or raise the quota: docs/operations.md, The store fills up"
+      - eval_time: 10m
+        alertname: KontikiStoreNearlyFull
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: Objects use 99% of the store's quota, and new ones are refused at 100%
+              action: "Make room now: docs/operations.md, The store fills up"
 
   - name: certificates that were not renewed
     interval: 30s
