@@ -76,6 +76,7 @@ pub async fn run(args: Args) -> Result<()> {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
+    daemon::protect_from_oom_killer();
     let config = config.complete()?;
     let data_dir = config.data_dir.clone();
     let is_enabled = config.remote_upgrade;
