@@ -46,7 +46,8 @@ impl std::fmt::Debug for PeerTls {
     }
 }
 
-/// Raft's heartbeat and election time-outs.
+/// Raft's heartbeat and election time-outs on fast disks and links. `network::heartbeats` and
+/// `election::pre_vote` adapt to slow ones.
 #[derive(Debug, Clone, Copy)]
 pub struct Timing {
     /// The interval between the leader's heartbeats.

@@ -67,7 +67,7 @@ async fn confirm(replica: &Replica, reached: Option<u64>) {
     loop {
         drop(leadership.borrow_and_update());
         let check = async {
-            let next = reads::round_of_heartbeats(replica).await?;
+            let next = reads::round_by_polling(replica).await?;
             let target = reached.map_or(next, |reached| next.min(reached + 1));
             let applied = replica.await_progress(READ_TIMEOUT, |now| now.next_index >= target);
             applied.await.ok()

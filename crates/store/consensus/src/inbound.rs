@@ -14,6 +14,7 @@ use openraft::raft::StreamAppendResult;
 use serde::Serialize;
 
 use crate::disk::Snapshot;
+use crate::election::pre_vote;
 use crate::membership::{self, Change};
 use crate::proposer::forward;
 use crate::replica::Replica;
@@ -127,9 +128,14 @@ async fn handle_request(replica: &Arc<Replica>, from: ReplicaId, request: Reques
             let rpc = types::decode(payload).map_err(refused)?;
             encode(raft.vote(rpc).await.map_err(refused)?)
         }
+        RequestKind::PreVote if replica.pre_votes.awaits_election() => encode(pre_vote::refusal()),
         RequestKind::PreVote => {
             let rpc = types::decode(payload).map_err(refused)?;
-            encode(raft.pre_vote(rpc).await.map_err(refused)?)
+            let response = raft.pre_vote(rpc).await.map_err(refused)?;
+            if response.vote_granted {
+                replica.pre_votes.record_grant(from);
+            }
+            encode(response)
         }
         RequestKind::TransferLeader => {
             let rpc = types::decode(payload).map_err(refused)?;

@@ -14,6 +14,7 @@ use openraft::{LogState, OptionalSend};
 use tokio::sync::oneshot;
 
 use crate::disk::{LogStorage, StateStorage};
+use crate::election::pre_vote::PreVotes;
 use crate::proposer::BATCH_BYTES;
 use crate::types::{self, Entry, LogId, TypeConfig, Vote};
 
@@ -27,11 +28,20 @@ const _: () = assert!(MESSAGE_BYTES + BATCH_BYTES < limits::RPC_MESSAGE_BYTES);
 pub(crate) struct RaftLog {
     log: Arc<dyn LogStorage>,
     state: Arc<dyn StateStorage>,
+    pre_votes: Arc<PreVotes>,
 }
 
 impl RaftLog {
-    pub(crate) fn new(log: Arc<dyn LogStorage>, state: Arc<dyn StateStorage>) -> Self {
-        Self { log, state }
+    pub(crate) fn new(
+        log: Arc<dyn LogStorage>,
+        state: Arc<dyn StateStorage>,
+        pre_votes: Arc<PreVotes>,
+    ) -> Self {
+        Self {
+            log,
+            state,
+            pre_votes,
+        }
     }
 
     fn read(&self, range: std::ops::Range<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
@@ -98,7 +108,8 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
                 "vote {vote:?} contradicts the earlier {previous:?}"
             );
         }
-        durable(|done| self.log.save_vote(vote, done)).await
+        let save = durable(|done| self.log.save_vote(vote, done));
+        self.pre_votes.measure_save(save).await
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -156,12 +167,15 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
     }
 
     /// Flushes the state first if it still needs entries that are about to be purged.
+    ///
+    /// Does not wait for the sync, because Raft would send no heartbeats meanwhile. Later changes
+    /// become durable after this one, and a crash only brings back entries that are not needed.
     async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
         if upto.index >= self.state.needed_from() {
             self.state.flush();
         }
-        let upto = types::stored_id(&upto);
-        durable(|done| self.log.purge(upto, done)).await
+        self.log.purge(types::stored_id(&upto), Box::new(|| ()));
+        Ok(())
     }
 }
 

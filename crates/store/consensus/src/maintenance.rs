@@ -12,7 +12,7 @@ use kontiki_replication::Leadership;
 use openraft::ServerState;
 use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::Fatal;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::replica::Replica;
 
@@ -28,6 +28,9 @@ const LOG_RETENTION_SNAPSHOTS: usize = 4;
 /// A disk counts as nearly full when less than this is free, and until twice as much is. Its replica then hands leadership over
 /// if it can, and otherwise rejects writes.
 pub(crate) const DISK_RESERVE_BYTES: u64 = 128 << 20;
+/// A sync of the log that takes longer is logged, at most once per `SLOW_SYNC_LOG_PERIOD`.
+const SLOW_SYNC: Duration = Duration::from_millis(400);
+const SLOW_SYNC_LOG_PERIOD: Duration = Duration::from_secs(300);
 
 /// Publishes leadership changes until the replica stops.
 pub(crate) async fn publish_leadership(replica: Arc<Replica>) {
@@ -136,9 +139,17 @@ fn assert_log_positions(replica: &Replica) {
 pub(crate) async fn monitor_disk(replica: Arc<Replica>) {
     let mut ticks = interval(PERIOD);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut warned_at: Option<Instant> = None;
     loop {
         ticks.tick().await;
         check_disk(&replica);
+        if let Some(running_for) = replica.log.sync_running_for().filter(|it| *it > SLOW_SYNC)
+            && warned_at.is_none_or(|at| at.elapsed() >= SLOW_SYNC_LOG_PERIOD)
+        {
+            warned_at = Some(Instant::now());
+            let path = replica.config.data_dir.display();
+            tracing::warn!(%path, ?running_for, "a sync of the log is slow, which delays writes and elections; if this lasts, put data-dir on a faster or less busy disk");
+        }
     }
 }
 

@@ -223,11 +223,19 @@ async fn leave_joint_configuration(replica: &Replica) -> Result<(), MembershipEr
 }
 
 /// The voter sets that each need a majority: one, or two in a joint configuration.
-fn voter_sets(replica: &Replica) -> Vec<BTreeSet<ReplicaId>> {
+pub(crate) fn voter_sets(replica: &Replica) -> Vec<BTreeSet<ReplicaId>> {
     let metrics = replica.raft.server_metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     membership.get_joint_config().clone()
+}
+
+/// Whether these replicas are a majority in each set of voters.
+pub(crate) fn is_quorum(voter_sets: &[BTreeSet<ReplicaId>], replicas: &[ReplicaId]) -> bool {
+    voter_sets.iter().all(|voters| {
+        let present = voters.iter().filter(|id| replicas.contains(id));
+        present.count() > voters.len() / 2
+    })
 }
 
 fn is_voter(replica: &Replica, id: ReplicaId) -> bool {

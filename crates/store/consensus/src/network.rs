@@ -1,7 +1,8 @@
 //! openraft's network over a `Transport`.
 
 mod commits;
-mod unacknowledged;
+mod heartbeats;
+mod round_trips;
 
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
@@ -13,6 +14,7 @@ pub(crate) use commits::AwaitedCommits;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
+use heartbeats::Heartbeats;
 use kontiki_replication::ReplicaId;
 use kontiki_storage::Encryptor;
 use openraft::OptionalSend;
@@ -25,11 +27,13 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
     TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
+pub(crate) use round_trips::RoundTrips;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use unacknowledged::Unacknowledged;
+use tokio::time::Instant;
 
 use crate::disk::Snapshot;
+use crate::election::pre_vote::{self, PreVotes};
 use crate::transport::{Peer, Request, RequestKind, Transport, TransportError};
 use crate::types::{self, PeerNode, TypeConfig, Vote};
 
@@ -41,16 +45,18 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_BYTES_PER_SECOND: u64 = 1 << 20;
 /// Pause before replication to an unreachable peer is tried again. Heartbeats continue meanwhile.
 const REOPEN_PAUSE: Duration = Duration::from_millis(100);
-/// Voters sync their vote to disk before they answer.
-const VOTE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Voters sync their vote to disk before they answer. Waiting long holds up no other election.
+pub(crate) const VOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Time-out for pre-votes and transfers of leadership, which write nothing to disk.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Network {
     pub transport: Arc<dyn Transport>,
     /// Provides the keyring that is sent along with a snapshot.
     pub encryptor: Encryptor,
-    /// How long a follower supports a leader after hearing from it.
-    pub lease: Duration,
+    pub pre_votes: Arc<PreVotes>,
+    pub round_trips: Arc<RoundTrips>,
     pub awaited_commits: Arc<AwaitedCommits>,
     /// Provides the current membership. It is set once Raft has started.
     pub metrics: Arc<OnceLock<WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>>>,
@@ -68,6 +74,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             network: self.clone(),
             peer,
             streams: true,
+            heartbeats: Heartbeats::default(),
         }
     }
 
@@ -85,6 +92,7 @@ pub(crate) struct PeerClient {
     network: Network,
     peer: Peer,
     streams: bool,
+    heartbeats: Heartbeats,
 }
 
 impl PeerClient {
@@ -114,11 +122,14 @@ impl PeerClient {
             kind,
             payload: types::encode(message).into(),
         };
-        let response = self
-            .network
+        let (network, sent_at) = (&self.network, Instant::now());
+        let response = network
             .transport
             .request(&self.peer(), request, timeout)
             .await;
+        if response.is_ok() {
+            network.round_trips.record(self.peer.id, sent_at.elapsed());
+        }
         decode(response)
     }
 }
@@ -126,12 +137,17 @@ impl PeerClient {
 impl RaftNetworkV2<TypeConfig> for PeerClient {
     type SnapshotData = Snapshot;
 
+    /// Only sends heartbeats, because entries go through `stream_append`.
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        self.send_request(RequestKind::Append, &rpc, option.hard_ttl())
+        // `Heartbeats` may report a success without the follower's log having been checked.
+        assert!(!self.streams, "replication must use `stream_append`");
+        let (network, interval) = (self.network.clone(), option.hard_ttl());
+        self.heartbeats
+            .send(network, self.peer(), rpc, interval)
             .await
     }
 
@@ -150,9 +166,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             return openraft::network::stream_append_sequential(self, input, option);
         }
         let awaited = self.network.awaited_commits.of(self.peer.id);
-        let input = commits::coalesced(input, awaited, commits::COMMIT_DELAY);
-        let unacknowledged = Arc::new(Unacknowledged::new(self.network.lease));
-        let requests = unacknowledged::paced(input, Arc::clone(&unacknowledged)).boxed();
+        let requests = commits::coalesced(input, awaited, commits::COMMIT_DELAY)
+            .map(|request| Bytes::from(types::encode_append(&request)))
+            .boxed();
         Box::pin(async move {
             let responses = self
                 .network
@@ -173,16 +189,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                     if response.is_err() {
                         tokio::time::sleep(REOPEN_PAUSE).await;
                     }
-                    let response = decode::<StreamAppendResult<TypeConfig>>(response);
-                    let matching = match &response {
-                        Ok(Ok(matching)) => *matching,
-                        _ => None,
-                    };
-                    yield response;
-                    // openraft only asks for the next response after it has processed this one.
-                    if let Some(matching) = matching {
-                        unacknowledged.acknowledge(matching.index);
-                    }
+                    yield decode::<StreamAppendResult<TypeConfig>>(response);
                 }
             };
             Ok(responses.boxed())
@@ -203,8 +210,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
-        self.send_request(RequestKind::PreVote, &rpc, VOTE_TIMEOUT)
-            .await
+        let (pre_votes, sent_at) = (&self.network.pre_votes, Instant::now());
+        if pre_votes.awaits_election() {
+            return Ok(pre_vote::refusal());
+        }
+        let mut response: VoteResponse<TypeConfig> = self
+            .send_request(RequestKind::PreVote, &rpc, REQUEST_TIMEOUT)
+            .await?;
+        response.vote_granted &= !pre_votes.has_yielded_since(sent_at);
+        Ok(response)
     }
 
     async fn full_snapshot(
@@ -238,7 +252,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         request: TransferLeaderRequest<TypeConfig>,
         _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RpcError> {
-        self.send_request(RequestKind::TransferLeader, &request, VOTE_TIMEOUT)
+        self.send_request(RequestKind::TransferLeader, &request, REQUEST_TIMEOUT)
             .await
     }
 }

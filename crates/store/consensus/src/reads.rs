@@ -52,17 +52,18 @@ async fn round(replica: &Replica, poller: &mut Poller) -> Option<u64> {
     let term = replica.log.vote()?.term;
     let leader = replica.leadership.borrow().leader?;
     if leader == replica.config.replica_id {
-        poller.confirm(replica, term).await
+        poller.confirm(replica, term, None).await
     } else {
         ask_leader(replica, leader, Some(term)).await
     }
 }
 
-/// Like `round`, but the leader always sends heartbeats, which also shows that its Raft reaches a quorum.
-pub(crate) async fn round_of_heartbeats(replica: &Replica) -> Option<u64> {
+/// Like `round`, but the leader asks all voters itself, which also shows that it reaches a quorum.
+pub(crate) async fn round_by_polling(replica: &Replica) -> Option<u64> {
+    let term = replica.log.vote()?.term;
     let leader = replica.leadership.borrow().leader?;
     if leader == replica.config.replica_id {
-        confirm::by_heartbeats(replica).await
+        Poller::default().confirm(replica, term, None).await
     } else {
         ask_leader(replica, leader, None).await
     }
@@ -96,14 +97,18 @@ fn fail_expired(readers: &mut Vec<Reader>, reason: &ReadError) {
 /// Answers a request for a read index with the result of `round`. A follower has no index, and appends its term, which older
 /// versions neither send nor read.
 pub(crate) async fn answer(replica: &Replica, from: ReplicaId, request: &[u8]) -> Bytes {
-    if let Some(vote) = replica.log.vote()
-        && vote.voted_for != replica.config.replica_id
-    {
+    let Some(vote) = replica.log.vote() else {
+        return types::encode(&None::<u64>).into();
+    };
+    if vote.voted_for != replica.config.replica_id {
         return types::encode(&(None::<u64>, vote.term)).into();
     }
-    let next = match confirm::by_request(replica, from, request).await {
-        Some(next) => Some(next),
-        None => confirm::by_heartbeats(replica).await,
+    let mut poller = Poller::default();
+    let next = match types::decode::<Term>(request) {
+        Ok(term) if term == vote.term => poller.confirm(replica, term, Some(from)).await,
+        // The sender may lead another term and be polling. Polling in return would never end.
+        Ok(_) => None,
+        Err(_) => poller.confirm(replica, vote.term, None).await,
     };
     if let Some(next) = next {
         replica.awaited_commits.of(from).await_below(next);
@@ -115,14 +120,26 @@ async fn ask_leader(replica: &Replica, leader: ReplicaId, term: Option<Term>) ->
     types::decode::<Option<u64>>(&ask(replica, leader, term).await?).ok()?
 }
 
-/// Sends a request for a read index, and returns the `answer`. `term` is this replica's.
+/// Sends a `request`, and returns the `answer`.
 async fn ask(replica: &Replica, to: ReplicaId, term: Option<Term>) -> Option<Bytes> {
     let peer = replica.peer(to)?;
-    let request = Request {
+    let response = replica
+        .transport
+        .request(&peer, request(term), ROUND_TIMEOUT);
+    response.await.ok()
+}
+
+/// A request for the leader's read index, or for a follower's term. `term` is the sender's.
+pub(crate) fn request(term: Option<Term>) -> Request {
+    Request {
         kind: RequestKind::ReadIndex,
         // Older versions ignore the payload.
         payload: term.map_or_else(Bytes::new, |term| types::encode(&term).into()),
-    };
-    let response = replica.transport.request(&peer, request, ROUND_TIMEOUT);
-    response.await.ok()
+    }
+}
+
+/// The term in an `answer`; `None` if its sender leads, is a candidate or is of an older version.
+pub(crate) fn term_in(answer: &[u8]) -> Option<Term> {
+    let (_, term): (Option<u64>, Term) = types::decode(answer).ok()?;
+    Some(term)
 }

@@ -17,8 +17,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::Config;
 use crate::disk::LogStorage;
 use crate::disk::files::Files;
+use crate::election::pre_vote::PreVotes;
 use crate::machine::{self, Progress, Waiter};
-use crate::network::AwaitedCommits;
+use crate::network::{AwaitedCommits, RoundTrips};
 use crate::proposer::{EncodedProposal, Lanes, Outcome, forward};
 use crate::runtime::random::ThreadRandom;
 use crate::runtime::watch;
@@ -39,6 +40,8 @@ pub(crate) struct Replica {
     pub lanes: Arc<Lanes>,
     pub forwards: mpsc::Sender<forward::Item>,
     pub awaited_commits: Arc<AwaitedCommits>,
+    pub pre_votes: Arc<PreVotes>,
+    pub round_trips: Arc<RoundTrips>,
     pub leadership: watch::Sender<Leadership>,
     pub calls: RwLock<HashMap<String, Arc<dyn CallHandler>>>,
     pub next_id: AtomicU64,

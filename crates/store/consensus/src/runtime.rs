@@ -1,4 +1,5 @@
-//! openraft's async runtime: tokio's, except for the two parts whose randomness cannot be seeded.
+//! openraft's async runtime: tokio's, except for the two parts whose randomness cannot be seeded,
+//! and for the time-outs of requests.
 
 pub(crate) mod random;
 pub(crate) mod watch;
@@ -11,6 +12,7 @@ use openraft_rt_tokio::TokioRuntime;
 use rand::SeedableRng as _;
 use rand::rngs::SmallRng;
 
+use crate::network::VOTE_TIMEOUT;
 use crate::runtime::random::ThreadRandom;
 use crate::runtime::watch::OrderedWatch;
 
@@ -48,11 +50,14 @@ impl AsyncRuntime for Runtime {
         TokioRuntime::sleep_until(deadline)
     }
 
+    /// openraft gives up on a vote after the shortest election time-out, so voters with slower
+    /// disks could never elect anyone. It has no setting for that. It only uses this function for
+    /// requests to peers, which `network` limits itself, and to wait for its own exit.
     fn timeout<R, F: Future<Output = R> + OptionalSend>(
         duration: Duration,
         future: F,
     ) -> Self::Timeout<R, F> {
-        TokioRuntime::timeout(duration, future)
+        TokioRuntime::timeout(duration.max(VOTE_TIMEOUT), future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(

@@ -15,10 +15,11 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::disk::Disk;
+use crate::election::pre_vote::PreVotes;
 use crate::election::{fast_failover, lease_release};
 use crate::log::RaftLog;
 use crate::machine::Machine;
-use crate::network::{AwaitedCommits, Network};
+use crate::network::{AwaitedCommits, Network, RoundTrips};
 use crate::proposer::{self, Lanes, forward};
 use crate::replica::Replica;
 use crate::runtime::random::ThreadRandom;
@@ -30,9 +31,6 @@ use crate::{Config, StartError, encryption, maintenance, membership, reads};
 /// How long a stopping leader waits for a successor.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// A leader that hears no quorum stops sending for this many leases before it tries again. That is enough for the others' lease
-/// to run out, for their longest wait before an election, and for the election itself.
-const QUORUM_LOSS_LEASES: u64 = 3;
 
 /// A running replica and the queue of its readers.
 type Started = (Arc<Replica>, reads::queue::Sender);
@@ -63,15 +61,18 @@ async fn start(
     } = disk;
     let metrics = Arc::new(std::sync::OnceLock::new());
     let awaited_commits = Arc::new(AwaitedCommits::default());
+    let id = config.replica_id;
+    let pre_votes = Arc::new(PreVotes::new(id, config.timing.election_min));
+    let round_trips = Arc::new(RoundTrips::default());
     let network = Network {
         transport: Arc::clone(&transport),
         encryptor,
-        lease: config.timing.election_max,
+        pre_votes: Arc::clone(&pre_votes),
+        round_trips: Arc::clone(&round_trips),
         awaited_commits: Arc::clone(&awaited_commits),
         metrics: Arc::clone(&metrics),
     };
-    let raft_log = RaftLog::new(log.clone(), shared.state.clone());
-    let id = config.replica_id;
+    let raft_log = RaftLog::new(log.clone(), shared.state.clone(), Arc::clone(&pre_votes));
     let raft = Raft::new(id, Arc::new(raft_config), network, raft_log, machine).await;
     let raft = raft.map_err(|error| StartError::Raft(error.to_string()))?;
     metrics.get_or_init(|| raft.server_metrics());
@@ -88,6 +89,8 @@ async fn start(
         lanes: Arc::new(Lanes::default()),
         forwards,
         awaited_commits,
+        pre_votes,
+        round_trips,
         leadership: watch::Sender::new(Leadership::default()),
         calls: RwLock::new(HashMap::new()),
         // Random, so that ids of different replicas, and of one replica before and after a restart, do not collide.
@@ -186,7 +189,8 @@ fn raft_config(config: &Config) -> Result<openraft::Config, StartError> {
         heartbeat_min_interval: Some(ms(config.timing.heartbeat)),
         election_timeout_min: ms(config.timing.election_min),
         election_timeout_max: ms(config.timing.election_max),
-        quorum_loss_probe_interval: Some(QUORUM_LOSS_LEASES * ms(config.timing.election_max)),
+        // `lease_release` stops the heartbeats of a leader without a quorum.
+        quorum_loss_probe_interval: None,
         enable_pre_vote: Some(true),
         // A restarted leader must be elected again. If it continued in its old term, it could reuse log ids, and its read index
         // would miss entries that it acknowledged before the restart.

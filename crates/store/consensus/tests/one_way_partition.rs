@@ -303,7 +303,7 @@ async fn delayed_responses_do_not_let_a_deposed_leader_serve_stale_reads() {
             let snapshot = cluster.get(isolated).store().snapshot();
             read.is_err() || snapshot.get(&key("new")).is_some()
         };
-        // Without a term in the request, the old leader relies on heartbeats alone.
+        // Without a term in the request, the old leader has to ask the followers.
         let written = cluster.get(others[0]).store().snapshot().index();
         let asking = async {
             let request = Request {

@@ -8,7 +8,9 @@ use openraft::testing::log::{StoreBuilder, Suite};
 use tempfile::TempDir;
 
 use super::RaftLog;
+use crate::Timing;
 use crate::disk::files;
+use crate::election::pre_vote::PreVotes;
 use crate::machine::Machine;
 use crate::types::TypeConfig;
 
@@ -23,7 +25,8 @@ impl StoreBuilder<TypeConfig, RaftLog, Machine, TempDir> for EmptyDirectories {
             replica_id: 0,
         };
         let mut disk = files::load(DataDir::open(temp.path(), &identity).unwrap()).unwrap();
-        let log = RaftLog::new(Arc::clone(&disk.log), Arc::clone(&disk.state));
+        let pre_votes = Arc::new(PreVotes::new(0, Timing::default().election_min));
+        let log = RaftLog::new(Arc::clone(&disk.log), Arc::clone(&disk.state), pre_votes);
         let (machine, _) = Machine::open(&mut disk).unwrap();
         Ok((temp, log, machine))
     }

@@ -4,8 +4,7 @@
 //! closely, such a message is held back for a moment, and dropped if entries follow, which carry the commit too. A follower that
 //! waits for a commit, because it has forwarded a proposal or asked for a read index, gets the message at once.
 //!
-//! To Raft this is a network that delays and loses messages. openraft notes the time of a message when it is taken from its
-//! stream, so holding it only makes that time older, which is the safe side for leases and reads (see `unacknowledged`).
+//! To Raft this is a network that delays and loses messages.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;

@@ -1,84 +1,77 @@
 //! How a leader confirms that no later leader had been elected when a read began.
 //!
-//! It is enough that a quorum was still in the leader's term afterwards; `docs/design/consensus.md` has the proof. A follower's
-//! request for a read index names its term, and for its own reads the leader asks followers for theirs. Raft's heartbeats, which
-//! cost far more, remain for all other cases.
+//! It is enough that a quorum was still in the leader's term afterwards; `docs/design/consensus.md`
+//! has the proof. A follower's request for a read index names its term, and the leader asks other
+//! followers for theirs. Each answer belongs to a request that was sent after the read began.
+//!
+//! openraft's own ReadIndex is not used. It takes a response to entries for a response to later
+//! messages too, so a delayed one could confirm a leader that has been replaced.
 
 use std::collections::BTreeSet;
-use std::pin::pin;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kontiki_replication::ReplicaId;
 use kontiki_state::Term;
-use openraft::{RaftState, ReadPolicy, ServerState};
-use tokio::time::timeout;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::{RaftState, ServerState};
+use tokio::time::{sleep, timeout};
 
-use super::{ROUND_TIMEOUT, ask};
+use super::{ROUND_TIMEOUT, ask, term_in};
+use crate::membership;
 use crate::replica::Replica;
-use crate::types::{self, TypeConfig};
+use crate::transport::{Request, RequestKind};
+use crate::types::{self, TypeConfig, Vote};
 
-/// How long the leader waits for the terms of followers before it also sends heartbeats.
-const HEARTBEAT_DELAY: Duration = Duration::from_millis(20);
-/// One in this many rounds asks all voters, to find out which are the fastest now.
+/// How long the leader waits for the fastest followers before it also asks the others.
+const SURVEY_DELAY: Duration = Duration::from_millis(20);
+/// One in this many rounds asks all voters at once, to find out which are the fastest now.
 const SURVEY_ROUNDS: u32 = 32;
 
 /// A leader's read index, before a quorum has confirmed it.
 struct Unconfirmed {
     /// The read index plus one.
     next: u64,
+    vote: Vote,
     /// There are two sets while the voters change.
     voters: Vec<BTreeSet<ReplicaId>>,
 }
 
 impl Unconfirmed {
-    /// `None` unless this replica leads in that term, has committed an entry of it, and has committed its last membership.
+    /// `None` unless this replica leads in that term and has committed an entry of it.
     async fn read(replica: &Replica, term: Term) -> Option<Self> {
         // Raft's metrics may lag behind its state.
         let reading = replica
             .raft
             .with_raft_state(move |state: &RaftState<TypeConfig>| {
                 let committed = state.local_committed().copied()?;
-                let membership = state.membership_state.effective();
                 let is_established = state.server_state == ServerState::Leader
                     && state.vote_ref().leader_id.term == term
-                    && committed.leader_id.term == term
-                    && *membership.log_id() <= Some(committed);
+                    && committed.leader_id.term == term;
                 is_established.then(|| Self {
                     next: committed.index + 1,
-                    voters: membership.get_joint_config().clone(),
+                    vote: *state.vote_ref(),
+                    voters: state
+                        .membership_state
+                        .effective()
+                        .get_joint_config()
+                        .clone(),
                 })
             });
         timeout(ROUND_TIMEOUT, reading).await.ok()?.ok()?
     }
 
-    /// Whether these replicas are a majority in each set of voters.
     fn is_quorum(&self, replicas: &[ReplicaId]) -> bool {
-        self.voters.iter().all(|voters| {
-            let present = voters.iter().filter(|id| replicas.contains(id));
-            present.count() > voters.len() / 2
-        })
+        membership::is_quorum(&self.voters, replicas)
+    }
+
+    fn all_voters(&self) -> BTreeSet<ReplicaId> {
+        self.voters.iter().flatten().copied().collect()
     }
 }
 
-/// Confirms leadership by heartbeats and returns the read index plus one; `None` if this replica is no longer the leader.
-pub(super) async fn by_heartbeats(replica: &Replica) -> Option<u64> {
-    let round = replica.raft.get_read_linearizer(ReadPolicy::ReadIndex);
-    let linearizer = timeout(ROUND_TIMEOUT, round).await.ok()?.ok()?;
-    Some(linearizer.read_log_id().index() + 1)
-}
-
-/// Like `by_heartbeats`, but counts a follower's request as its acknowledgement; `None` if that is not enough.
-pub(super) async fn by_request(replica: &Replica, from: ReplicaId, request: &[u8]) -> Option<u64> {
-    // The requests of older versions are empty.
-    let term: Term = types::decode(request).ok()?;
-    let index = Unconfirmed::read(replica, term).await?;
-    let pair = [replica.config.replica_id, from];
-    index.is_quorum(&pair).then_some(index.next)
-}
-
-/// Confirms the leader's own reads, and asks no more followers than that takes.
+/// Confirms reads, and asks no more followers than that takes.
 #[derive(Default)]
 pub(super) struct Poller {
     /// The quorum that has confirmed the last round; empty if there was none.
@@ -88,57 +81,78 @@ pub(super) struct Poller {
 }
 
 impl Poller {
-    /// Like `by_heartbeats`, for the leader of `term`.
-    pub(super) async fn confirm(&mut self, replica: &Replica, term: Term) -> Option<u64> {
-        let mut polling = pin!(self.poll_terms(replica, term));
-        match timeout(HEARTBEAT_DELAY, &mut polling).await {
-            Ok(Some(next)) => Some(next),
-            Ok(None) => by_heartbeats(replica).await,
-            Err(_) => tokio::select! {
-                biased;
-                Some(next) = polling => Some(next),
-                next = by_heartbeats(replica) => next,
-            },
-        }
-    }
-
-    async fn poll_terms(&mut self, replica: &Replica, term: Term) -> Option<u64> {
-        let me = replica.config.replica_id;
+    /// Returns the read index plus one; `None` unless a quorum confirms this replica as the leader
+    /// of `term`. `requester` is a follower that has named this term in its request for the index.
+    pub(super) async fn confirm(
+        &mut self,
+        replica: &Replica,
+        term: Term,
+        requester: Option<ReplicaId>,
+    ) -> Option<u64> {
         let index = Unconfirmed::read(replica, term).await?;
+        let mut in_term = vec![replica.config.replica_id];
+        in_term.extend(requester);
+        if index.is_quorum(&in_term) {
+            return Some(index.next);
+        }
+        let (first, vote) = (self.choose(&index), index.vote);
         let mut answers = FuturesUnordered::new();
-        for id in self.choose(&index) {
-            if id != me {
-                answers.push(async move { (id, term_of(replica, id, term).await) });
+        for id in index.all_voters() {
+            let is_first = first.contains(&id);
+            if !in_term.contains(&id) {
+                answers.push(async move {
+                    if !is_first {
+                        sleep(SURVEY_DELAY).await;
+                    }
+                    (follows(replica, id, vote).await == Some(true)).then_some(id)
+                });
             }
         }
-        let mut in_term = vec![me];
         while !index.is_quorum(&in_term) {
-            let (id, answer) = answers.next().await?;
-            if answer == Some(term) {
-                in_term.push(id);
-            }
+            in_term.extend(answers.next().await?);
         }
         self.fastest = in_term;
         Some(index.next)
     }
 
-    /// The replicas to ask in this round. Unless it succeeds, the next one asks all voters.
+    /// The replicas to ask first in this round. Unless it succeeds, the next one asks all voters.
     fn choose(&mut self, index: &Unconfirmed) -> BTreeSet<ReplicaId> {
         let fastest = std::mem::take(&mut self.fastest);
         self.rounds = (self.rounds + 1) % SURVEY_ROUNDS;
         if self.rounds != 0 && index.is_quorum(&fastest) {
             fastest.into_iter().collect()
         } else {
-            index.voters.iter().flatten().copied().collect()
+            index.all_voters()
         }
     }
 }
 
-/// The term of a follower; `None` if it leads, is of an older version or does not answer.
-async fn term_of(replica: &Replica, id: ReplicaId, own_term: Term) -> Option<Term> {
-    let response = ask(replica, id, Some(own_term)).await?;
-    let (_, term): (Option<u64>, Term) = types::decode(&response).ok()?;
-    Some(term)
+/// Whether a replica is in the term of the leader's vote; `None` if it does not answer.
+async fn follows(replica: &Replica, id: ReplicaId, vote: Vote) -> Option<bool> {
+    let own_term = vote.leader_id.term;
+    match term_in(&ask(replica, id, Some(own_term)).await?) {
+        Some(term) => Some(term == own_term),
+        None => accepts_heartbeat(replica, id, vote).await,
+    }
+}
+
+/// The fallback for followers of release 0.1.0, which do not name their term.
+async fn accepts_heartbeat(replica: &Replica, id: ReplicaId, vote: Vote) -> Option<bool> {
+    let heartbeat = AppendEntriesRequest::<TypeConfig> {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    let request = Request {
+        kind: RequestKind::Append,
+        payload: types::encode(&heartbeat).into(),
+    };
+    let response = replica
+        .transport
+        .request(&replica.peer(id)?, request, ROUND_TIMEOUT);
+    let response: AppendEntriesResponse<TypeConfig> = types::decode(&response.await.ok()?).ok()?;
+    Some(matches!(response, AppendEntriesResponse::Success))
 }
 
 #[cfg(test)]
@@ -149,6 +163,7 @@ mod tests {
         let voters = sets.iter().map(|set| set.iter().copied().collect());
         Unconfirmed {
             next: 1,
+            vote: types::vote(kontiki_storage::Vote::default()),
             voters: voters.collect(),
         }
     }
