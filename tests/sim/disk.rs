@@ -54,7 +54,7 @@ impl Process {
     /// Waits as long as a sync takes.
     async fn wait_for_disk(&self) {
         self.world.stalled(self.id).await;
-        tokio::time::sleep(self.world.disk_time()).await;
+        tokio::time::sleep(self.world.disk_time(self.id)).await;
     }
 }
 

@@ -31,15 +31,20 @@ mod world;
 
 use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
+use std::time::Duration;
 
 use bug::{BUGS, Bug, KnownBug};
 use panics::Failure;
-use world::{LEASE, Scenario, Stats, World};
+use world::{LEASE, Latency, Scenario, Stats, World};
 
 /// The default number of seeds. They are split over `PARTS` tests, which nextest runs in parallel.
 const SEEDS: u64 = 1400;
 const PARTS: u64 = 4;
 const ISOLATED_LEADER_SEEDS: u64 = 20;
+const DEPOSED_LEADER_SEEDS: u64 = 20;
+const SLOW_SEEDS: u64 = 3;
+/// Enough for leaders that exit and for leaders that go silent.
+const LAN_FAILOVER_SEEDS: u64 = 20;
 const COMPRESSION_SEEDS: u64 = 20;
 /// Each known bug must be found within this many seeds. The rarest show in about one of a hundred, and any change of timing in
 /// the product deals all seeds anew. The search ends once one of the bug's checkers has found it.
@@ -80,6 +85,57 @@ fn leader_that_receives_nothing_is_replaced() {
         let elapsed = block_on(seed, World::isolate_leader(seed));
         // Its own lease, the lease that followers grant it, their election timeout, and one split vote.
         assert!(elapsed < 4 * LEASE, "seed {seed}: {elapsed:?}");
+    }
+}
+
+#[test]
+fn leader_that_is_deposed_within_its_lease_serves_no_stale_read() {
+    let is_stale = |seed: &u64| block_on(*seed, World::deposed_leader_reads_stale(*seed));
+    let stale: Vec<_> = (0..DEPOSED_LEADER_SEEDS).filter(is_stale).collect();
+    assert!(stale.is_empty(), "seeds {stale:?}");
+}
+
+/// Runs five minutes with added latency, and then crashes the leader.
+fn assert_stable(latency: Latency, max_failover: Duration) {
+    let duration = Duration::from_secs(300);
+    for seed in 0..SLOW_SEEDS {
+        let run = block_on(seed, World::run_slowly(seed, latency, duration));
+        eprintln!("seed {seed}: {run:?}");
+        assert_eq!((run.elections, run.failed_requests), (0, 0), "seed {seed}");
+        assert!(run.elections_after_crash <= 2, "seed {seed}");
+        assert!(run.failover < max_failover, "seed {seed}");
+    }
+}
+
+#[test]
+fn slow_disks_cause_no_election_and_fail_no_request() {
+    for fast_disk in [None, Some(2)] {
+        let latency = Latency {
+            sync: Duration::from_millis(600),
+            fast_disk,
+            ..Latency::default()
+        };
+        assert_stable(latency, Duration::from_secs(15));
+    }
+}
+
+#[test]
+fn slow_links_cause_no_election_and_fail_no_request() {
+    let latency = Latency {
+        round_trip: Duration::from_millis(250),
+        ..Latency::default()
+    };
+    assert_stable(latency, Duration::from_secs(10));
+}
+
+#[test]
+fn failover_on_a_lan_takes_one_lease_and_one_election_timeout() {
+    for seed in 0..LAN_FAILOVER_SEEDS {
+        let running = World::run_slowly(seed, Latency::default(), Duration::from_secs(1));
+        let run = block_on(seed, running);
+        eprintln!("seed {seed}: {run:?}");
+        // 800 ms each, a tick of openraft's timer, and the election and the write themselves.
+        assert!(run.failover < Duration::from_millis(2200), "seed {seed}");
     }
 }
 

@@ -13,14 +13,14 @@ use kontiki_consensus::transport::{
 };
 use kontiki_replication::{CallError, CallStream};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use crate::bug::Bug;
 use crate::invariants::votes;
 use crate::process::{Process, RunningReplica};
 use crate::wire;
-use crate::world::{Delivery, Id, spawn};
+use crate::world::{Delivery, Id, LEASE, spawn};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A connection that delivers nothing for this long is closed.
@@ -97,6 +97,14 @@ impl Network {
         });
     }
 
+    /// For `Bug::ReadsTrustLease`: a follower's last answer about its term, if that is so recent
+    /// that the lease should still keep the follower from electing another leader.
+    fn term_within_lease(&self, follower: Id) -> Option<Bytes> {
+        let last_terms = self.0.world.last_terms.lock();
+        let (received_at, response) = last_terms.get(&(self.0.id, follower))?;
+        (received_at.elapsed() < LEASE * 3 / 4).then(|| response.clone())
+    }
+
     /// Opens a connection, which needs both directions.
     async fn connect(&self, to: Id) -> Result<RunningReplica, TransportError> {
         let receiver = self.find(to).await?;
@@ -133,6 +141,8 @@ impl Network {
         let backward = async {
             while let Some(response) = responses.next().await {
                 carry(&receiver.process, &self.0).await?;
+                let (follower, leader) = (receiver.process.id, self.0.id);
+                self.0.world.released_responses(follower, leader).await;
                 let _ = reply.send(response);
             }
             Ok(())
@@ -196,17 +206,35 @@ impl Transport for Network {
         if request.kind == RequestKind::Propose {
             world.count(|stats| stats.forwarded += 1);
         }
+        let trusts_lease =
+            request.kind == RequestKind::ReadIndex && world.has(Bug::ReadsTrustLease);
+        if trusts_lease && let Some(response) = self.term_within_lease(to.id) {
+            return std::future::ready(Ok(response)).boxed();
+        }
         let forged = (is_vote && world.has(Bug::VoteCountedUnheard))
             .then(|| wire::vote_granted(&request.payload));
         let (world, kind, to) = (world.clone(), request.kind, to.id);
         let handle = move |inbound: Arc<dyn Inbound>| inbound.request(from, request);
         let exchange = self.clone().exchange(to, limit, handle);
         async move {
-            let response = exchange.await.flatten();
+            let mut response = exchange.await.flatten();
+            if kind == RequestKind::ReadIndex
+                && *world.omits_terms.lock()
+                && response.as_deref().is_ok_and(wire::is_term)
+            {
+                response = Ok(wire::encode(&None::<u64>));
+            }
             if kind == RequestKind::Vote
                 && let Some(term) = response.as_deref().ok().and_then(wire::granted_term)
             {
                 votes::granted(&mut world.history(), to, term);
+            }
+            if trusts_lease
+                && let Ok(response) = &response
+                && wire::is_term(response)
+            {
+                let last = (Instant::now(), response.clone());
+                world.last_terms.lock().insert((from, to), last);
             }
             response.or_else(|error| forged.ok_or(error))
         }

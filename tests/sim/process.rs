@@ -31,6 +31,31 @@ pub struct RunningReplica {
     state: Arc<dyn StateStorage>,
 }
 
+/// The part of the replicas' configuration that scenarios choose.
+#[derive(Clone, Copy)]
+pub struct Settings {
+    pub timing: Timing,
+    pub retention: Retention,
+}
+
+impl Settings {
+    /// Short time-outs and a short log, so that a few seconds contain many elections and snapshots.
+    pub fn short() -> Self {
+        Self {
+            timing: Timing {
+                heartbeat: Duration::from_millis(50),
+                election_min: LEASE / 2,
+                election_max: LEASE,
+                ..Timing::default()
+            },
+            retention: Retention {
+                snapshot_entries: 30,
+                keep_entries: 10,
+            },
+        }
+    }
+}
+
 impl Process {
     pub fn has_ended(&self) -> bool {
         self.ended.is_cancelled()
@@ -49,7 +74,8 @@ impl Process {
     pub async fn start(self, durable: Arc<Mutex<Durable>>) -> Option<RunningReplica> {
         let (disk, state) = disk::open(&self, durable);
         let network = Arc::new(Network(self.clone()));
-        let starting = Consensus::start_with_disk(config(self.id), network, disk);
+        let config = config(self.id, self.world.settings);
+        let starting = Consensus::start_with_disk(config, network, disk);
         let started = self.unless_ended(starting).await?;
         Some(RunningReplica {
             consensus: started.unwrap_or_else(|error| panic!("replica {}: {error}", self.id)),
@@ -79,8 +105,8 @@ pub fn member(id: Id) -> Member {
     }
 }
 
-/// Short time-outs and a short log, so that a few seconds contain many elections and snapshots. Paths, ports and keys are unused.
-fn config(id: Id) -> Config {
+/// Paths, ports and keys are unused.
+fn config(id: Id, settings: Settings) -> Config {
     let member = member(id);
     Config {
         cluster_id: "simulation".to_owned(),
@@ -96,16 +122,8 @@ fn config(id: Id) -> Config {
             cert_pem: String::new(),
             key_pem: String::new(),
         },
-        timing: Timing {
-            heartbeat: Duration::from_millis(50),
-            election_min: LEASE / 2,
-            election_max: LEASE,
-            ..Timing::default()
-        },
-        retention: Retention {
-            snapshot_entries: 30,
-            keep_entries: 10,
-        },
+        timing: settings.timing,
+        retention: settings.retention,
         encryption: EncryptionConfig {
             keyring: Default::default(),
             resources: ResourceSet::NONE,

@@ -58,6 +58,11 @@ pub fn granted_term(response: &[u8]) -> Option<u64> {
     is_granted.then_some(term)
 }
 
+/// Whether the response to a request for a read index is a follower's term.
+pub fn is_term(response: &[u8]) -> bool {
+    matches!(postcard::from_bytes(response), Ok((None::<u64>, 1_u64..)))
+}
+
 /// A response that grants a vote request.
 pub fn vote_granted(request: &[u8]) -> Bytes {
     let (vote, last): (Vote, Option<LogId>) = decode(request);

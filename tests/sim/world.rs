@@ -5,6 +5,7 @@ use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use kontiki_base::random::{Random as _, SeededRandom};
@@ -19,19 +20,22 @@ use crate::bug::Bug;
 use crate::disk::Durable;
 use crate::history::{History, WriteResult};
 use crate::invariants::{INVARIANTS, agreement, convergence};
-use crate::process::{Process, RunningReplica, member};
+use crate::process::{Process, RunningReplica, Settings, member};
 use crate::{client, control_plane, panics};
 
 mod compression;
+mod deposed_leader;
 mod disks;
 mod faults;
 mod isolated_leader;
 mod members;
+mod slow_machines;
 mod stats;
 
 pub use faults::Delivery;
 use faults::FaultRates;
 pub use kontiki_replication::ReplicaId as Id;
+pub use slow_machines::Latency;
 pub use stats::Stats;
 
 const CLIENTS: u64 = 4;
@@ -41,6 +45,8 @@ const FIVE_REPLICAS_ONE_IN: u64 = 5;
 const SPARE_REPLICAS: u64 = 2;
 /// One in this many control plane runs also loses a node, which takes a simulated minute.
 const LOST_NODE_ONE_IN: u64 = 8;
+/// In one of this many runs, leaders have to confirm reads as with followers of release 0.1.0.
+const OLD_RELEASE_ONE_IN: u64 = 8;
 /// The leader lease, which is also the longest election timeout after it.
 pub const LEASE: Duration = Duration::from_millis(400);
 /// How long faults fire, in simulated time.
@@ -75,9 +81,19 @@ pub struct World {
     pub start_time: Instant,
     slots: Mutex<BTreeMap<Id, Slot>>,
     bug: Option<Bug>,
+    pub settings: Settings,
+    /// Whether replicas answer requests for a read index as release 0.1.0 does, without a term.
+    pub omits_terms: Mutex<bool>,
     rates: FaultRates,
+    latency: Mutex<Latency>,
     /// The partitioned links, as `(from, to)`.
     cut: Mutex<BTreeSet<(Id, Id)>>,
+    /// The replica whose firewall rejects connections, for as long as the links to it are cut.
+    rejecting: Mutex<Option<Id>>,
+    /// The links, as `(follower, leader)`, that hold back responses to entries before they arrive.
+    held_responses: Mutex<BTreeSet<(Id, Id)>>,
+    /// For `Bug::ReadsTrustLease`: the last term that a leader got from a follower, and when.
+    pub last_terms: Mutex<BTreeMap<(Id, Id), (Instant, Bytes)>>,
     /// Until when a replica's disk and network are stalled, as if its process were paused.
     stalls: Mutex<BTreeMap<Id, Instant>>,
     /// Until when all disks are slow.
@@ -141,6 +157,10 @@ impl World {
 
     /// Starts a healthy cluster.
     async fn bootstrap(seed: u64, bug: Option<Bug>) -> Arc<Self> {
+        Self::bootstrap_with(seed, bug, Settings::short()).await
+    }
+
+    async fn bootstrap_with(seed: u64, bug: Option<Bug>, settings: Settings) -> Arc<Self> {
         let random = SeededRandom::new(seed);
         let n_replicas = if random.below(FIVE_REPLICAS_ONE_IN) == 0 {
             5
@@ -162,8 +182,14 @@ impl World {
             start_time: Instant::now(),
             slots: Mutex::new(ids.map(|id| (id, slot(id))).collect()),
             bug,
+            settings,
+            omits_terms: Mutex::new(false),
             rates,
+            latency: Mutex::default(),
             cut: Mutex::default(),
+            rejecting: Mutex::default(),
+            held_responses: Mutex::default(),
+            last_terms: Mutex::default(),
             stalls: Mutex::default(),
             slow_until: Mutex::default(),
             full: Mutex::default(),
@@ -190,6 +216,7 @@ impl World {
     async fn run_scenario(seed: u64, scenario: Scenario, bug: Option<Bug>) -> Stats {
         let world = Self::bootstrap(seed, bug).await;
         *world.faults_enabled.lock() = true;
+        *world.omits_terms.lock() = world.one_in(OLD_RELEASE_ONE_IN);
         let stop = Instant::now() + FAULT_PERIOD;
         if scenario == Scenario::ControlPlane {
             return world.run_control_plane(stop).await;

@@ -22,11 +22,17 @@ impl World {
     }
 
     /// The duration of the next durable write.
-    pub fn disk_time(&self) -> Duration {
+    pub fn disk_time(&self, id: Id) -> Duration {
         let slow_until = *self.slow_until.lock();
         let is_slow = slow_until.is_some_and(|until| Instant::now() < until);
         let max_us = if is_slow { 150_000 } else { 3_000 };
-        Duration::from_micros(self.below(max_us))
+        let time = Duration::from_micros(self.below(max_us));
+        let latency = *self.latency.lock();
+        if latency.sync.is_zero() || latency.fast_disk == Some(id) {
+            return time;
+        }
+        // On a real disk, a write may have to wait for the sync of the log's watermark first.
+        time + latency.sync * (1 + self.below(2) as u32)
     }
 
     /// Fills one disk or all of them up to a reserve. If any is full already, frees all of them instead.

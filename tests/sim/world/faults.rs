@@ -83,6 +83,20 @@ impl World {
         self.stats.lock().crashes += 1;
         // Its disk and network are dead already. This only ends its tasks, which would cost time.
         spawn(async move { running.consensus.shutdown().await });
+        self.close_connections(id);
+    }
+
+    /// Cuts a replica off by a firewall that rejects connections. The others conclude that its
+    /// process has exited, so they replace a leader long before its lease ends.
+    pub(super) fn reject_connections(&self, id: Id) {
+        let others = self.replicas().into_iter().filter(|other| *other != id);
+        *self.cut.lock() = others.flat_map(|it| [(id, it), (it, id)]).collect();
+        *self.rejecting.lock() = Some(id);
+        self.stats.lock().firewalls += 1;
+        self.close_connections(id);
+    }
+
+    fn close_connections(&self, id: Id) {
         for other in self.replicas() {
             if self.refuses_connections(id, other)
                 && let Some(other) = self.running(other)
@@ -92,10 +106,18 @@ impl World {
         }
     }
 
-    /// Whether `observer` can tell that the process of a replica has ended.
+    /// Whether it looks to `observer` as if the process of a replica has ended.
     pub fn refuses_connections(&self, id: Id, observer: Id) -> bool {
         let is_reachable = !self.is_cut(observer, id) && !self.is_cut(id, observer);
-        is_reachable && self.slots.lock()[&id].refuses_connections
+        let is_rejected = *self.rejecting.lock() == Some(id) && self.is_cut(observer, id);
+        is_rejected || (is_reachable && self.slots.lock()[&id].refuses_connections)
+    }
+
+    /// Waits while a follower's responses to entries are held back.
+    pub async fn released_responses(&self, follower: Id, leader: Id) {
+        while self.held_responses.lock().contains(&(follower, leader)) {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
     }
 
     /// May crash the process. Returns whether it has ended, now or earlier.
@@ -124,7 +146,8 @@ impl World {
         }
         self.stalled(to.id).await;
         let delay = self.below(8) + if self.one_in(25) { self.below(150) } else { 0 };
-        tokio::time::sleep(Duration::from_millis(delay)).await;
+        let one_way = self.latency.lock().round_trip / 2;
+        tokio::time::sleep(one_way + Duration::from_millis(delay)).await;
         if self.is_cut(from.id, to.id) {
             Delivery::Blocked
         } else if to.has_ended() {
@@ -148,10 +171,11 @@ impl World {
         while Instant::now() < until {
             let max_gap_ms = 200 + self.below(self.rates.max_gap_ms);
             tokio::time::sleep(Duration::from_millis(max_gap_ms)).await;
-            match self.below(11) {
+            match self.below(12) {
                 0 => self.crash(self.any_replica()),
                 1 | 2 => {
                     *self.cut.lock() = self.partition();
+                    *self.rejecting.lock() = None;
                     self.stats.lock().partitions += 1;
                 }
                 3 => self.cut.lock().clear(),
@@ -161,6 +185,7 @@ impl World {
                 7 => self.jump_clock(),
                 8 => self.stop_replica().await,
                 9 => self.transfer_leadership(),
+                10 => self.reject_connections(self.leader().unwrap_or_else(|| self.any_replica())),
                 // A power failure.
                 _ => self.replicas().into_iter().for_each(|id| self.crash(id)),
             }

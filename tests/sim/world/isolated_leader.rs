@@ -42,7 +42,7 @@ impl World {
     }
 
     /// A replica other than `first` that considers itself the leader.
-    fn another_leader(&self, first: Id) -> Option<Id> {
+    pub(super) fn another_leader(&self, first: Id) -> Option<Id> {
         let leads = |id: &Id| {
             let running = self.running(*id);
             running.is_some_and(|it| it.consensus.leadership().borrow().is_leader)
@@ -53,7 +53,7 @@ impl World {
 }
 
 /// Whether a write is acknowledged.
-async fn write(world: Arc<World>, replica: Id, unique: String) -> bool {
+pub(super) async fn write(world: Arc<World>, replica: Id, unique: String) -> bool {
     let key = Key::new(ResourceId::new(RESOURCE), "default", unique.as_str());
     let proposal = Proposal::batch(vec![create(key, &unique)]);
     match propose(&world, replica, proposal).await {

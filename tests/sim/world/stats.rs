@@ -36,6 +36,7 @@ counts! {
     dropped "Messages that did not arrive.",
     duplicated "Messages that arrived twice.",
     partitions "Network partitions.",
+    firewalls "Times that a firewall made a running leader look like one that has exited.",
     snapshots "Snapshots that a replica received.",
     stalls "Times that replicas were stalled.",
     slow_disks "Times that disks were slow.",
