@@ -66,7 +66,7 @@ bugs! {
         "A rejected transaction is partly applied.",
     ReadsWithoutBarrier "reads-without-barrier" 2 ["reads"]
         "Reads skip the read barrier.",
-    ReadsTrustLease "reads-trust-lease" 0 ["reads"]
+    ReadsTrustLease "reads-trust-lease" 0 ["deposed_leader" "reads"]
         "A leader confirms a read by responses from before it, if they are younger than the lease.",
     TimeoutIsSuccess "timeout-is-success" 0 ["acknowledged"]
         "A write that timed out is reported as successful.",

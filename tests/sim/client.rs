@@ -53,6 +53,20 @@ pub async fn work(world: Arc<World>, client: u64, until: Instant) {
     }
 }
 
+/// Writes at each new leader, and then reads at its predecessor, whose lease may still be running.
+pub async fn read_at_old_leaders(world: Arc<World>, until: Instant) {
+    let key = Key::new(ResourceId::new(RESOURCE), "default", "succession");
+    let (mut leader, mut n) = (world.leader().unwrap_or_else(|| world.any_replica()), 0);
+    while Instant::now() < until {
+        pause(&world, 20).await;
+        if let Some(new) = world.another_leader(leader) {
+            n += 1;
+            write(&world, new, key.clone(), format!("successor-{n}")).await;
+            read(&world, std::mem::replace(&mut leader, new), key.clone()).await;
+        }
+    }
+}
+
 async fn pause(world: &World, max_ms: u64) {
     tokio::time::sleep(Duration::from_millis(world.below(max_ms))).await;
 }

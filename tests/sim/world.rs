@@ -227,6 +227,7 @@ impl World {
         let readers = [
             client::watch(world.clone(), stop).boxed(),
             client::list(world.clone(), stop).boxed(),
+            client::read_at_old_leaders(world.clone(), stop).boxed(),
         ];
         let clients: Vec<_> = work
             .chain(leaders)

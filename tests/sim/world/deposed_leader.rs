@@ -7,6 +7,7 @@ use tokio::time::sleep;
 
 use super::isolated_leader::write;
 use super::{World, spawn};
+use crate::bug::Bug;
 use crate::client::read_linearizably;
 use crate::invariants::convergence;
 
@@ -31,9 +32,9 @@ async fn until<T>(name: &str, find: impl Fn() -> Option<T>) -> T {
 }
 
 impl World {
-    /// Returns whether a read at the old leader misses a write that its successor has acknowledged.
-    pub async fn deposed_leader_reads_stale(seed: u64) -> bool {
-        let world = Self::bootstrap(seed, None).await;
+    /// Panics if a read at the old leader misses a write that its successor has acknowledged.
+    pub async fn depose_leader(seed: u64, bug: Option<Bug>) {
+        let world = Self::bootstrap(seed, bug).await;
         *world.omits_terms.lock() = seed % 2 == 1;
         let old = world.leader().unwrap();
         // The leader only streams to followers that have caught up.
@@ -53,6 +54,7 @@ impl World {
         until("replication", || is_replicated().then_some(())).await;
         sleep(RESPONSE_TIME).await;
 
+        assert!(read_linearizably(&world, old).await.is_some());
         world.reject_connections(old);
         let new = until("the election", || world.another_leader(old)).await;
         assert!(write(world.clone(), new, "new".to_owned()).await);
@@ -65,6 +67,10 @@ impl World {
             }
         };
         let (read, ()) = tokio::join!(read_linearizably(&world, old), release);
-        read.is_some_and(|snapshot| snapshot.revision() < revision)
+        let read = read.map(|snapshot| snapshot.revision());
+        assert!(
+            read.is_none_or(|read| read >= revision),
+            "seed {seed}: a read of {read:?} misses revision {revision}"
+        );
     }
 }

@@ -42,7 +42,7 @@ impl World {
     }
 
     /// A replica other than `first` that considers itself the leader.
-    pub(super) fn another_leader(&self, first: Id) -> Option<Id> {
+    pub fn another_leader(&self, first: Id) -> Option<Id> {
         let leads = |id: &Id| {
             let running = self.running(*id);
             running.is_some_and(|it| it.consensus.leadership().borrow().is_leader)
