@@ -10,6 +10,7 @@
 
 mod clients;
 mod coordinator;
+mod neighbours;
 mod reporter;
 mod virtual_ip;
 
@@ -197,7 +198,10 @@ impl Tasks {
             virtual_ip: (stop, spawn(kind, holder.run(stopped))),
             others: [
                 spawn(kind, coordinator::run(consensus.clone())),
-                spawn(kind, reporter.clone().resolve_address(config.clone())),
+                spawn(
+                    kind,
+                    reporter.clone().run(config.clone(), consensus.clone()),
+                ),
                 spawn(kind, publish(consensus.clone(), sender)),
             ],
             reporter,

@@ -12,7 +12,7 @@ use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, Term};
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::reporter::{METHOD, Report, for_pods};
+use super::reporter::{Candidacy, METHOD, Report, for_pods};
 use super::{Directory, Entry, NAME, PERIOD, SharedAddress};
 
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -28,6 +28,15 @@ enum PollResult {
     /// No response, but still within `TOLERATED_MISSES`.
     Missed,
     Unreachable,
+}
+
+impl PollResult {
+    fn report(&self) -> Option<&Report> {
+        match self {
+            Self::Reported(report) => Some(report),
+            Self::Missed | Self::Unreachable => None,
+        }
+    }
 }
 
 /// Maintains the directory while this replica is the leader.
@@ -109,6 +118,8 @@ async fn write(consensus: &Consensus, term: Term, current: &Directory, next: &Di
 impl Directory {
     /// The directory that follows from this one and a round's findings.
     fn next(&self, cluster_id: &str, results: &[(Member, PollResult)]) -> Self {
+        let mut reports = results.iter().filter_map(|(_, result)| result.report());
+        let is_any_connected = reports.any(|report| report.serving && !report.is_disconnected);
         let entry = |(member, result): &(Member, PollResult)| {
             let previous = self.entry(member.id).cloned().unwrap_or_default();
             let (address, serving) = match result {
@@ -116,11 +127,18 @@ impl Directory {
                 PollResult::Missed => (previous.address, previous.serving),
                 PollResult::Unreachable => (previous.address, false),
             };
+            // A disconnected replica is still of use to its own machine's pods, if no other one is.
+            let is_disconnected = result.report().is_some_and(|report| report.is_disconnected);
+            let is_listed = !(is_disconnected && is_any_connected);
             Entry {
                 id: member.id,
                 endpoint: member.api_endpoint.clone(),
                 // The membership tracks address changes at run time, while the report has the address from startup.
-                address: member.api_endpoint.parse().map_or(address, for_pods),
+                address: member
+                    .api_endpoint
+                    .parse()
+                    .map_or(address, for_pods)
+                    .filter(|_| is_listed),
                 serving,
             }
         };
@@ -169,13 +187,35 @@ impl Directory {
         if addresses.any(|address| address.ip() == virtual_ip.ip()) {
             return None;
         }
-        let candidates = results.iter().filter(|(member, result)| match result {
-            PollResult::Reported(report) => report.serving && report.can_hold == Some(virtual_ip),
-            PollResult::Missed => holder == Some(member.id),
-            PollResult::Unreachable => false,
+        // While a replica holds the address, the others cannot tell it from another user.
+        let is_taken = results.iter().any(|(member, result)| {
+            holder.is_none_or(|holder| holder == member.id)
+                && result.report().is_some_and(|it| it.candidacy.is_taken)
         });
-        let candidates = candidates.map(|(member, _)| member.id);
-        candidates.min_by_key(|id| holder != Some(*id))
+        if is_taken {
+            return None;
+        }
+        let candidates = results.iter().filter_map(|(member, result)| {
+            let is_holder = holder == Some(member.id);
+            let hears_others = match result {
+                PollResult::Reported(Report {
+                    serving: true,
+                    candidacy:
+                        Candidacy {
+                            can_hold,
+                            hears_others,
+                            ..
+                        },
+                    ..
+                }) if *can_hold == Some(virtual_ip) => *hears_others,
+                PollResult::Missed if is_holder => None,
+                _ => return None,
+            };
+            // A holder that hears nobody only gives way to a replica whose link is known to work.
+            let has_working_link = hears_others.unwrap_or(is_holder);
+            Some((!has_working_link, !is_holder, member.id))
+        });
+        candidates.min().map(|(.., id)| id)
     }
 }
 
@@ -189,19 +229,33 @@ mod tests {
         "10.0.0.100:6443".parse().ok()
     }
 
+    fn able() -> Candidacy {
+        Candidacy {
+            can_hold: virtual_ip(),
+            ..Candidacy::default()
+        }
+    }
+
     fn serving() -> PollResult {
         PollResult::Reported(Report {
             serving: true,
-            can_hold: virtual_ip(),
+            candidacy: able(),
             ..Report::default()
         })
+    }
+
+    fn changed(mut result: PollResult, change: impl FnOnce(&mut Report)) -> PollResult {
+        if let PollResult::Reported(report) = &mut result {
+            change(report);
+        }
+        result
     }
 
     /// A serving replica with the virtual IP in its config.
     fn configured() -> PollResult {
         PollResult::Reported(Report {
             serving: true,
-            can_hold: virtual_ip(),
+            candidacy: able(),
             shared: SharedAddress {
                 virtual_ip: virtual_ip(),
                 endpoint: None,
@@ -261,6 +315,57 @@ mod tests {
             (unset.shared.virtual_ip, unset.virtual_ip_holder),
             (None, None)
         );
+    }
+
+    #[test]
+    fn nobody_holds_a_virtual_ip_that_another_machine_uses() {
+        let taken = |result| {
+            changed(result, |it| {
+                it.candidacy = Candidacy {
+                    is_taken: true,
+                    ..Candidacy::default()
+                }
+            })
+        };
+        let first = after(&Directory::default(), [(1, configured()), (2, serving())]);
+        let mistaken = after(&first, [(1, configured()), (2, taken(serving()))]);
+        assert_eq!(mistaken.virtual_ip_holder, Some(1));
+        let mut directory = first;
+        for _ in 0..2 {
+            directory = after(&directory, [(1, taken(configured())), (2, serving())]);
+            assert_eq!(directory.virtual_ip_holder, None);
+        }
+        let freed = after(&directory, [(1, configured()), (2, serving())]);
+        assert_eq!(freed.virtual_ip_holder, Some(1));
+    }
+
+    #[test]
+    fn virtual_ip_leaves_a_silent_link_only_for_one_that_works() {
+        let hearing = |result, hears| changed(result, |it| it.candidacy.hears_others = hears);
+        let first = after(&Directory::default(), [(1, configured()), (2, serving())]);
+        for (holder, other, expected) in [
+            (Some(false), Some(true), 2),
+            (Some(false), Some(false), 1),
+            (Some(false), None, 1),
+            (None, Some(true), 1),
+        ] {
+            let results = [
+                (1, hearing(configured(), holder)),
+                (2, hearing(serving(), other)),
+            ];
+            let chosen = after(&first, results).virtual_ip_holder;
+            assert_eq!(chosen, Some(expected), "{holder:?}, {other:?}");
+        }
+    }
+
+    #[test]
+    fn pods_are_not_sent_to_a_disconnected_replica_unless_all_are() {
+        let disconnected = || changed(serving(), |it| it.is_disconnected = true);
+        for (other, is_listed) in [(serving(), false), (disconnected(), true)] {
+            let directory = after(&Directory::default(), [(1, disconnected()), (2, other)]);
+            assert_eq!(directory.entry(1).unwrap().address.is_some(), is_listed);
+            assert!(directory.entry(2).unwrap().address.is_some());
+        }
     }
 
     #[test]

@@ -9,11 +9,12 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use kontiki_config::{ServerConfig, primary_address};
 use kontiki_consensus::{Consensus, Contact};
+use kontiki_network::linux::virtual_ip::is_disconnected;
 use kontiki_replication::{CallError, CallHandler, CallStream, ReplicaId};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-use super::SharedAddress;
+use super::{PERIOD, SharedAddress};
 
 /// The name of the call.
 pub const METHOD: &str = "serving";
@@ -29,8 +30,22 @@ pub struct Report {
     pub address: Option<SocketAddrV4>,
     /// The shared addresses in its config.
     pub shared: SharedAddress,
+    #[serde(flatten)]
+    pub candidacy: Candidacy,
+    /// Whether the link that has `address` is down or has no carrier.
+    pub is_disconnected: bool,
+}
+
+/// What a replica knows about the virtual IP.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Candidacy {
     /// The virtual IP that it is able to hold.
     pub can_hold: Option<SocketAddrV4>,
+    /// Whether somebody other than a replica uses the address.
+    pub is_taken: bool,
+    /// Whether it hears other replicas on the address's link; `None` if it cannot tell.
+    pub hears_others: Option<bool>,
 }
 
 /// The source of this replica's reports.
@@ -46,7 +61,8 @@ pub struct Reporter {
 pub struct State {
     pub is_listening: bool,
     address: Option<SocketAddrV4>,
-    pub can_hold: Option<SocketAddrV4>,
+    is_disconnected: bool,
+    pub candidacy: Candidacy,
 }
 
 impl Reporter {
@@ -70,8 +86,27 @@ impl Reporter {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the replica's address and the state of its link up to date, until aborted.
+    pub async fn run(self: Arc<Self>, config: ServerConfig, consensus: Consensus) {
+        tokio::join!(self.resolve_address(&config), self.monitor_link(&consensus));
+    }
+
+    async fn monitor_link(&self, consensus: &Consensus) {
+        loop {
+            // A sole replica stays listed anyway, and listing the links of many pods takes time.
+            let has_peers = consensus.members().len() > 1;
+            let address = self.state().address.filter(|_| has_peers);
+            let result = address.map_or(Ok(false), |address| is_disconnected(*address.ip()));
+            match result {
+                Ok(is_disconnected) => self.state().is_disconnected = is_disconnected,
+                Err(error) => tracing::debug!(%error, "failed to check the replica's link"),
+            }
+            tokio::time::sleep(PERIOD).await;
+        }
+    }
+
     /// Keeps the address up to date if the replica advertises a name.
-    pub async fn resolve_address(self: Arc<Self>, config: ServerConfig) {
+    async fn resolve_address(&self, config: &ServerConfig) {
         let advertise = &config.advertise;
         if advertise.starts_with("localhost:") || advertise.parse::<SocketAddr>().is_ok() {
             return;
@@ -92,7 +127,8 @@ impl Reporter {
             serving: state.is_listening && *self.contact.borrow() == Contact::Confirmed,
             address: state.address,
             shared: self.shared.clone(),
-            can_hold: state.can_hold,
+            candidacy: state.candidacy,
+            is_disconnected: state.is_disconnected,
         }
     }
 }
@@ -129,6 +165,17 @@ impl CallHandler for Reporter {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reports_are_compatible_with_those_of_older_versions() {
+        let old = serde_json::json!({ "serving": true, "canHold": "10.0.0.100:6443" });
+        let report: Report = serde_json::from_value(old.clone()).unwrap();
+        assert_eq!(report.candidacy.can_hold, "10.0.0.100:6443".parse().ok());
+        assert_eq!(
+            serde_json::to_value(&report).unwrap()["canHold"],
+            old["canHold"]
+        );
+    }
 
     /// The resolver reads `10.1` as a name for 10.0.0.1 without asking a DNS server.
     #[tokio::test]

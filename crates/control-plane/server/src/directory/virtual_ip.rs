@@ -1,4 +1,4 @@
-//! Holds the virtual IP while the directory says so.
+//! Holds the virtual IP while the directory says so, its link works, and nobody else uses it.
 //!
 //! Each renewal needs a linearizable read of the directory. So a replica without a quorum, or one that wakes from a pause, does
 //! not renew the address, and the kernel removes it.
@@ -7,23 +7,24 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use kontiki_base::task::{TaskKind, spawn};
 use kontiki_consensus::Consensus;
 use kontiki_network::linux::reset;
-use kontiki_network::linux::virtual_ip::VirtualIp;
+use kontiki_network::linux::virtual_ip::{Arp, VirtualIp};
 use kontiki_rest::OpenConnections;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::clients::{HolderClients, announce};
-use super::reporter::{Reporter, for_pods};
+use super::neighbours::{Neighbours, Usage};
+use super::reporter::{Candidacy, Reporter, for_pods};
 use super::{Directory, SharedAddress, Ticker};
 
 /// The time after which the kernel removes the address. It outlasts an election, and the time that a replica needs to notice a
 /// partition, because the replica needs the address to close its clients' connections.
-const LIFETIME: Duration = Duration::from_secs(5);
+pub const LIFETIME: Duration = Duration::from_secs(5);
 /// After failing to add the address, a replica does not volunteer for this long.
 const FAILURE_BACKOFF: Duration = Duration::from_secs(30);
 /// How often a new holder provokes the reset of its predecessor's connections, in case a packet is lost.
@@ -36,9 +37,17 @@ pub struct Holder {
     listen: SocketAddr,
     connections: OpenConnections,
     predecessors_clients: Arc<HolderClients>,
+    link: Option<Link>,
     held: Option<Held>,
     /// What was logged last, so that a lasting problem is logged once.
     problem: Option<String>,
+}
+
+/// The link on which this replica holds the address, or would.
+struct Link {
+    virtual_ip: VirtualIp,
+    arp: Arp,
+    neighbours: Neighbours,
 }
 
 /// The address while this replica holds it.
@@ -74,6 +83,7 @@ impl Holder {
             listen,
             connections,
             predecessors_clients: HolderClients::register(consensus),
+            link: None,
             held: None,
             problem: None,
         }
@@ -103,35 +113,68 @@ impl Holder {
     }
 
     async fn step(&mut self, directory: &Directory) {
-        let located = directory.shared.virtual_ip.and_then(|address| {
-            let located = self.locate(address);
-            let problem = located.as_ref().err().map(ToString::to_string);
-            if let Some(problem) = problem.as_ref().filter(|_| problem != self.problem) {
-                tracing::warn!("this replica cannot hold the virtual IP: {problem}");
-            }
-            self.problem = problem;
-            Some((address, located.ok()?))
-        });
-        self.reporter.state().can_hold = located.map(|(address, _)| address);
-        let held = self.held.as_ref().map(|held| held.address);
-        match located {
-            Some((address, virtual_ip))
-                if held.is_none_or(|held| held == address)
-                    && self.is_confirmed(directory).await =>
-            {
-                self.hold(address, virtual_ip).await;
-            }
+        let mut candidacy = Candidacy::default();
+        let inspected = self.inspect(directory, &mut candidacy).await;
+        let problem = inspected.err().map(|error| error.to_string());
+        if let Some(problem) = problem.as_ref().filter(|_| problem != self.problem) {
+            tracing::warn!("this replica cannot hold the virtual IP: {problem}");
+        }
+        self.problem = problem;
+        self.reporter.state().candidacy = candidacy;
+        match candidacy.can_hold {
+            Some(address) if self.is_confirmed(directory).await => self.hold(address).await,
             _ => self.release().await,
         }
     }
 
-    fn locate(&self, address: SocketAddrV4) -> Result<VirtualIp> {
-        let port = address.port();
+    /// Fills in the candidacy. The error says why this replica cannot hold the address.
+    async fn inspect(&mut self, directory: &Directory, candidacy: &mut Candidacy) -> Result<()> {
+        // A link that has failed starts anew, because anything may have happened on it meanwhile.
+        let previous = self.link.take();
+        let Some(address) = directory.shared.virtual_ip else {
+            return Ok(());
+        };
+        let (ip, port) = (*address.ip(), address.port());
         ensure!(
             self.listen.ip().is_unspecified() && self.listen.port() == port,
             "it needs listen = \"0.0.0.0:{port}\""
         );
-        Ok(VirtualIp::locate(*address.ip())?)
+        let virtual_ip = VirtualIp::locate(ip)?;
+        if virtual_ip.is_configured(LIFETIME).await? {
+            candidacy.is_taken = true;
+            bail!(
+                "{ip} is configured on this machine; remove it, or set virtual-ip to an unused address"
+            );
+        }
+        let now = Instant::now();
+        let (arp, mut neighbours) = match previous {
+            Some(link) if link.virtual_ip.is_same(&virtual_ip) => (link.arp, link.neighbours),
+            _ => (Arp::open(&virtual_ip)?, Neighbours::new(now)),
+        };
+        let is_held_elsewhere = directory
+            .virtual_ip_holder
+            .is_some_and(|id| id != self.consensus.id());
+        neighbours.record(arp.receive(&virtual_ip)?, is_held_elsewhere, now);
+        arp.probe(&virtual_ip)?;
+        candidacy.hears_others = neighbours.hears_others(now);
+        let usage = neighbours.usage(now);
+        self.link = Some(Link {
+            virtual_ip,
+            arp,
+            neighbours,
+        });
+        match usage {
+            // A new address or link always begins here, so the previous one is released first.
+            Usage::Unknown => {}
+            Usage::Available => candidacy.can_hold = Some(address),
+            Usage::Taken(user) => {
+                candidacy.is_taken = true;
+                bail!(
+                    "the machine with the hardware address {user} uses {ip}; unless that is a replica, set virtual-ip to an unused address"
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Whether a quorum confirms that this replica is the holder.
@@ -142,19 +185,29 @@ impl Holder {
             && Directory::read(&self.consensus).virtual_ip_holder == own
     }
 
-    async fn hold(&mut self, address: SocketAddrV4, virtual_ip: VirtualIp) {
+    async fn hold(&mut self, address: SocketAddrV4) {
+        let Some(Link {
+            virtual_ip, arp, ..
+        }) = &self.link
+        else {
+            return;
+        };
         if let Err(error) = virtual_ip.hold(LIFETIME).await {
-            tracing::error!(%error, "failed to hold the virtual IP, which needs CAP_NET_ADMIN and CAP_NET_RAW");
-            self.reporter.state().can_hold = None;
+            tracing::error!(%error, "failed to hold the virtual IP, which needs CAP_NET_ADMIN");
+            (self.link, self.reporter.state().candidacy) = (None, Candidacy::default());
             self.release().await;
             return sleep(FAILURE_BACKOFF).await;
+        }
+        // The next step finds out whether the link has failed.
+        if let Err(error) = arp.announce(virtual_ip) {
+            tracing::warn!(%error, "failed to announce the virtual IP");
         }
         let held = self.held.get_or_insert_with(|| {
             tracing::info!(ip = %address.ip(), "holding the virtual IP");
             let announcing = announce(self.consensus.clone(), self.connections.clone(), address);
             Held {
                 address,
-                virtual_ip,
+                virtual_ip: virtual_ip.clone(),
                 stale_clients: self.predecessors_clients.take(),
                 n_resets_left: RESET_ROUNDS,
                 announcing: spawn(TaskKind::Housekeeping, announcing),

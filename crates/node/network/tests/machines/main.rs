@@ -4,6 +4,7 @@
 
 mod cluster;
 mod paths;
+mod virtual_ip;
 
 use std::fs::File;
 use std::io::{Read as _, Write as _};
