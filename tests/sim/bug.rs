@@ -38,7 +38,7 @@ bugs! {
         "A replica that lost its disk returns under its old id.",
     TornRecordTrusted "torn-record-trusted" 24 ["agreement"]
         "A torn record is accepted as complete.",
-    FailedWriteRepeated "failed-write-repeated" 4 ["disk_errors"]
+    FailedWriteRepeated "failed-write-repeated" 24 ["disk_errors"]
         "The replica continues after a failed write, and acknowledges it.",
     PurgedTooEarly "purged-too-early" 10 ["agreement" "openraft" "process" "disk"]
         "The log is purged though the state on the disk still needs it.",
@@ -58,11 +58,11 @@ bugs! {
         "The result of applying an entry depends on the replica.",
     RevisionIgnored "revision-ignored" 4 ["preconditions"]
         "Revision preconditions are ignored.",
-    UidIgnored "uid-ignored" 184 ["preconditions"]
+    UidIgnored "uid-ignored" 202 ["preconditions"]
         "Uid preconditions are ignored.",
     FenceIgnored "fence-ignored" 72 ["fence"]
         "A deposed leader's writes are applied.",
-    HalfTransactions "half-transactions" 44 ["unknown"]
+    HalfTransactions "half-transactions" 56 ["unknown"]
         "A rejected transaction is partly applied.",
     ReadsWithoutBarrier "reads-without-barrier" 2 ["reads"]
         "Reads skip the read barrier.",
@@ -78,13 +78,13 @@ bugs! {
         "A watch resumes after an event that it did not send.",
     WatchRepeats "watch-repeats" 0 ["watches"]
         "A watch resumes with an event that it sent.",
-    WatchIgnoresLostHistory "watch-ignores-lost-history" 52 ["watches"]
+    WatchIgnoresLostHistory "watch-ignores-lost-history" 70 ["watches"]
         "A watch continues although its revision has been compacted.",
-    RoomGivenTwice "room-given-twice" 111 ["capacity"]
+    RoomGivenTwice "room-given-twice" 231 ["capacity"]
         "A binding that timed out releases its resources, and then takes effect.",
     SessionWithoutBarrier "session-without-barrier" 29 ["identity" "adoption" "convergence"]
         "A session starts without a read barrier.",
-    RemovedBeforeEnded "removed-before-ended" 61 ["identity"]
+    RemovedBeforeEnded "removed-before-ended" 109 ["identity"]
         "A pod is removed before its containers have ended.",
     PagesOfTwoRevisions "pages-of-two-revisions" 4 ["lists"]
         "The second page of a list is of another revision than the first.",
