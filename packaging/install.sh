@@ -4,12 +4,13 @@ set -eu
 
 usage() {
     cat <<END
-Usage: install.sh [--prefix FOLDER] [--sha256 DIGEST] ADDRESS
+Usage: install.sh [--prefix FOLDER] [--key FILE] [--sha256 DIGEST] ADDRESS
 
 Downloads the archive for this machine, verifies it, and installs kontiki and its shell completions.
 
   ADDRESS            the URL or folder that holds SHA256SUMS and the other files of a release
   --prefix FOLDER    where to install (default: /usr/local for root, otherwise ~/.local)
+  --key FILE         the public key, in PEM, with which SHA256SUMS must be signed
   --sha256 DIGEST    the digest that SHA256SUMS must have, if you do not trust the address
 END
 }
@@ -24,12 +25,12 @@ has() {
 }
 
 parse_arguments() {
-    address='' prefix='' pinned=''
+    address='' prefix='' pinned='' key=''
     while [ $# -gt 0 ]; do
         case $1 in
-            --prefix | --sha256)
+            --prefix | --key | --sha256)
                 [ -n "${2:-}" ] || die "$1 needs a value"
-                if [ "$1" = --prefix ]; then prefix=$2; else pinned=$2; fi
+                case $1 in --prefix) prefix=$2 ;; --key) key=$2 ;; *) pinned=$2 ;; esac
                 shift
                 ;;
             -h | --help) usage && exit ;;
@@ -56,7 +57,7 @@ check_machine() {
         aarch64 | arm64) arch=arm64 ;;
         *) die "there are files for x86_64 and aarch64, but this machine is $(uname -m)" ;;
     esac
-    for tool in gzip install sha256sum tar; do
+    for tool in gzip install sha256sum tar ${key:+openssl}; do
         has "$tool" || die "$tool is missing; install it and try again"
     done
     { mkdir -p "$prefix/bin" && [ -w "$prefix/bin" ]; } || die "cannot write to $prefix/bin; run as root, or pass --prefix"
@@ -87,10 +88,23 @@ verify() {
         die "$1 is damaged or was changed: its SHA-256 is $actual, but $2 was expected; nothing was installed"
 }
 
+verify_signature() {
+    # OpenSSL skips a byte order mark and accepts CRLF.
+    openssl pkey -pubin -in "$key" -out "$work/key.pem" 2>/dev/null ||
+        die "$key is not a readable public key in PEM, which begins with \"-----BEGIN PUBLIC KEY-----\""
+    download SHA256SUMS.sig
+    openssl dgst -sha256 -verify "$work/key.pem" -signature "$work/SHA256SUMS.sig" "$work/SHA256SUMS" >/dev/null 2>&1 ||
+        die "SHA256SUMS was changed, or is not signed with $key; nothing was installed"
+}
+
 # Unpacks the verified archive into $work/files.
 fetch_release() {
     download SHA256SUMS
     [ -z "$pinned" ] || verify SHA256SUMS "$pinned"
+    [ -z "$key" ] || verify_signature
+    if [ -z "$key$pinned" ] && [ "${address%%://*}" = http ]; then
+        echo "install.sh: warning: anyone on the network can replace files that come over plain HTTP; use HTTPS, --key or --sha256" >&2
+    fi
     entry=$(tr -d '\r' <"$work/SHA256SUMS" |
         sed -n "s/^\([0-9a-f]\{64\}\) [ *]\(kontiki-[0-9A-Za-z.-]*-linux-$arch\.tar\.gz\)\$/\1 \2/p")
     [ -n "$entry" ] || die "$address/SHA256SUMS lists no archive of Kontiki for $arch"

@@ -61,6 +61,12 @@ jobs:
         run: |
           cp ../packaging/install.sh .
           sha256sum install.sh kontiki* >SHA256SUMS
+      - name: Sign the checksums, if the repository has a key
+        working-directory: dist
+        env:
+          SIGNING_KEY: ${{ secrets.RELEASE_SIGNING_KEY }}
+        run: |
+          [ -z "$SIGNING_KEY" ] || openssl dgst -sha256 -sign <(printenv SIGNING_KEY) -out SHA256SUMS.sig SHA256SUMS
       - name: Publish
         env:
           GH_TOKEN: ${{ github.token }}
