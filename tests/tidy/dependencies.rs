@@ -1,7 +1,7 @@
 //! Checks dependencies: their licences, their sources, and banned crates.
 //!
 //! The same checks as cargo-deny's `licenses`, `sources` and `bans`, over `cargo metadata`: building that tool would take
-//! longer than a warm run of the whole suite. Its check of advisories needs a database, and is not covered.
+//! longer than a warm run of the whole suite. Its check of advisories needs a network, and runs in a workflow.
 
 use std::collections::BTreeSet;
 use std::fs;
