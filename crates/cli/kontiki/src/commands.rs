@@ -25,6 +25,7 @@ pub mod local;
 pub mod logs;
 pub mod member;
 pub mod plan;
+pub mod sample;
 pub mod server;
 pub mod snapshot;
 pub mod status;
@@ -97,6 +98,8 @@ enum Command {
     Undo(undo::Args),
     /// Run a Compose file on the cluster
     Compose(compose::Args),
+    /// Print a sample manifest
+    Sample(sample::Args),
     /// List, add, promote and remove replicas
     Member(member::Args),
     /// Create, list and delete join tokens
@@ -158,6 +161,10 @@ impl Cli {
             Command::Diff(args) => block_on(diff::run(args)),
             Command::Undo(args) => block_on(undo::run(args)),
             Command::Compose(args) => block_on(compose::run(args)),
+            Command::Sample(args) => {
+                sample::run(&args);
+                Ok(())
+            }
             Command::Member(args) => block_on(member::run(args)),
             Command::Token(args) => block_on(token::run(args)),
             Command::Snapshot(args) => block_on(snapshot::run(args)),

@@ -21,7 +21,7 @@ const GROUPS: [(&str, &[&str]); 5] = [
     (
         "Applications",
         &[
-            "plan", "apply", "compose", "image", "volume", "history", "diff", "undo",
+            "plan", "apply", "compose", "image", "volume", "history", "diff", "undo", "sample",
         ],
     ),
     (
@@ -125,6 +125,7 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("compose logs -f web", "follow the output of a service"),
     ("compose exec db sh", "open a shell in it"),
     ("compose convert", "print it as Kubernetes objects"),
+    ("sample", "print an application for `kubectl apply -f -`"),
     ("image load web:v1", "copy a local image to all nodes"),
     ("history", "what was changed or deleted lately"),
     ("history deployment/web", "who changed what, and when"),
