@@ -1,1 +1,38 @@
-//! Backups of local volumes, in the repository format of restic.
+//! Backups of local volumes, in the repository format of restic. Each claim has its own repository.
+//!
+//! ```text
+//! agent:   volume ─▶ source ─▶ repository (chunks, compresses, encrypts) ─▶ backend ─▶ protocol::RemoteFiles
+//!                                                                                           │ tunnel
+//! replica:                              folder or S3 ◀─ files::StoredFiles ◀─ protocol::serve
+//! ```
+//! A node gets the password of one repository, and reaches its files only through the replica that asked for the job. So it
+//! needs neither the destination's credentials nor a route to it.
+
+pub mod api;
+mod backend;
+mod files;
+mod password;
+pub mod protocol;
+mod repository;
+mod restore;
+mod source;
+#[cfg(test)]
+mod tests;
+
+pub use backend::Failure;
+pub use files::{Files, StoredFiles};
+pub use password::Password;
+pub use repository::{Backup, BackupOptions, Claim, Repository};
+
+/// Runs the blocking calls of a [`Repository`] on a thread of their own. Unlike tokio's blocking pool, that thread does not delay
+/// the exit of the process.
+pub async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> anyhow::Result<T> + Send + 'static,
+) -> anyhow::Result<T> {
+    let (sender, receiver) = tokio::sync::oneshot::channel();
+    std::thread::Builder::new()
+        .name("volume-backup".into())
+        .spawn(move || drop(sender.send(work())))?;
+    let panicked = |_| anyhow::anyhow!("the backup thread panicked; see the log");
+    receiver.await.map_err(panicked)?
+}

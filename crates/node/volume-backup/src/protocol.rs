@@ -1,0 +1,274 @@
+//! The protocol between a replica and an agent, on an upgraded HTTP connection through a tunnel.
+//!
+//! The replica sends a [`Job`]. The agent then sends requests for the files of the job's repository, one at a time, and finally
+//! the [`Outcome`]. A message is a JSON header and a body, each after its length in four bytes. Processes of different versions
+//! speak this, so fields may only be added, with defaults.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use rustic_core::{FileType, Id};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::sync::{Mutex, oneshot};
+use tokio::time::{sleep, timeout};
+
+use crate::files::{File, Files};
+use crate::{Backup, Claim, Failure, Password};
+
+/// The agent's path, and the value of the `Upgrade` header.
+pub const PATH: &str = "/volumebackups";
+pub const UPGRADE: &str = "kontiki-volume-backup/1";
+
+const MAX_HEADER_BYTES: usize = 1 << 20;
+/// Packs are much smaller, unless they hold the tree of a huge directory.
+const MAX_BODY_BYTES: usize = 256 << 20;
+/// Replicas decompress snapshot files to list them, so a node may only write small ones.
+const MAX_SNAPSHOT_BYTES: usize = 16 << 10;
+const KEEP_ALIVE_PERIOD: Duration = Duration::from_secs(2);
+/// How long a replica waits for a request to arrive, or for its response to be taken.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5 * 60);
+/// How long an agent waits for a response. It covers the destination's retries.
+const CALL_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Job {
+    pub password: Password,
+    /// The name of the volume's directory. A restore creates it.
+    pub handle: String,
+    pub action: Action,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Action {
+    BackUp {
+        /// The full id of the cluster.
+        cluster: String,
+        claim: Claim,
+        /// How many backups are kept; 0 for all.
+        keep: usize,
+        /// The backup is the last one before a move, and fails if the volume is in use.
+        is_final: bool,
+    },
+    Restore {
+        id: String,
+    },
+}
+
+/// Both fields are set if a backup was saved and a later step failed.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Outcome {
+    pub backup: Option<Backup>,
+    pub error: Option<String>,
+}
+
+impl Outcome {
+    /// Records a failure, after any earlier one.
+    pub fn add_error(&mut self, error: &anyhow::Error) {
+        self.error = Some(match self.error.take() {
+            Some(first) => format!("{first}; {error:#}"),
+            None => format!("{error:#}"),
+        });
+    }
+}
+
+impl From<Result<Backup>> for Outcome {
+    fn from(result: Result<Backup>) -> Self {
+        Self {
+            error: result.as_ref().err().map(|error| format!("{error:#}")),
+            backup: result.ok(),
+        }
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+enum Request {
+    List(FileType),
+    Read(File),
+    Write(File),
+    Remove(File),
+    KeepAlive,
+    Finish(Outcome),
+}
+
+type Response = Result<(), String>;
+
+pub trait Connection: AsyncRead + AsyncWrite + Unpin + Send + 'static {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + 'static> Connection for T {}
+
+/// The replica's side: sends a job, and serves the agent's requests until it has finished.
+pub async fn serve(
+    mut connection: impl Connection,
+    job: &Job,
+    files: &dyn Files,
+) -> Result<Outcome> {
+    let silent = "the node does not respond";
+    let sent = timeout(TRANSFER_TIMEOUT, send(&mut connection, job, &[])).await;
+    sent.context(silent)??;
+    loop {
+        let received = timeout(TRANSFER_TIMEOUT, receive(&mut connection)).await;
+        let received = received.context(silent)?;
+        let (request, body) = received.context("the connection to the node broke")?;
+        if let Request::Finish(outcome) = request {
+            return Ok(outcome);
+        }
+        let (response, body): (Response, _) = match respond(request, body, job, files).await {
+            Ok(body) => (Ok(()), body),
+            Err(error) => (Err(format!("{error:#}")), Bytes::new()),
+        };
+        let sent = timeout(TRANSFER_TIMEOUT, send(&mut connection, &response, &body)).await;
+        sent.context(silent)??;
+    }
+}
+
+async fn respond(request: Request, body: Bytes, job: &Job, files: &dyn Files) -> Result<Bytes> {
+    let (may_write, may_remove) = match job.action {
+        Action::BackUp { keep, .. } => (true, keep > 0),
+        Action::Restore { .. } => (false, false),
+    };
+    match request {
+        Request::List(kind) => return Ok(serde_json::to_vec(&files.list(kind).await?)?.into()),
+        Request::Read(file) => return files.read(file).await,
+        Request::Write(file) => {
+            ensure!(may_write, "this job may not write to the repository");
+            ensure!(
+                !matches!(file.kind, FileType::Snapshot | FileType::Config)
+                    || body.len() <= MAX_SNAPSHOT_BYTES,
+                "the {} file has more than {MAX_SNAPSHOT_BYTES} bytes",
+                file.kind
+            );
+            files.write(file, body).await?;
+        }
+        Request::Remove(file) => {
+            ensure!(may_remove, "this job may not delete from the repository");
+            files.remove(file).await?;
+        }
+        Request::KeepAlive | Request::Finish(_) => {}
+    }
+    Ok(Bytes::new())
+}
+
+/// The agent's side: the files of the job's repository.
+pub struct RemoteFiles(
+    /// `None` after a call has failed partway.
+    Mutex<Option<Box<dyn Connection>>>,
+);
+
+impl RemoteFiles {
+    /// Receives the job.
+    pub async fn accept(mut connection: impl Connection) -> Result<(Job, Self)> {
+        let (job, _) = timeout(TRANSFER_TIMEOUT, receive(&mut connection)).await??;
+        Ok((job, Self(Mutex::new(Some(Box::new(connection))))))
+    }
+
+    /// Runs a job to its end, and reports its outcome. If the replica goes away meanwhile, the job is cancelled through `failure`
+    /// instead of being dropped, so that it can clean up.
+    pub async fn run(&self, failure: &Failure, job: impl Future<Output = Outcome>) -> Result<()> {
+        let (running, mut ended) = oneshot::channel::<()>();
+        let job = async {
+            let _running = running;
+            job.await
+        };
+        let keep_alive = async {
+            loop {
+                tokio::select! {
+                    _ = &mut ended => break,
+                    () = sleep(KEEP_ALIVE_PERIOD) => {}
+                }
+                if let Err(error) = self.call(Request::KeepAlive, &[]).await {
+                    break failure.set(&error);
+                }
+            }
+        };
+        let (outcome, ()) = tokio::join!(job, keep_alive);
+        let connection = self.0.lock().await.take();
+        let mut connection = connection.context("the connection to the replica broke")?;
+        let finish = async {
+            send(&mut connection, &Request::Finish(outcome), &[]).await?;
+            Ok(connection.shutdown().await?)
+        };
+        timeout(TRANSFER_TIMEOUT, finish).await?
+    }
+
+    async fn call(&self, request: Request, body: &[u8]) -> Result<Bytes> {
+        let broken = "the connection to the replica broke";
+        let mut slot = self.0.lock().await;
+        let mut connection = slot.take().context(broken)?;
+        let exchange = async {
+            send(&mut connection, &request, body).await?;
+            receive::<Response>(&mut connection).await
+        };
+        let exchanged = timeout(CALL_TIMEOUT, exchange).await;
+        let (response, body) = exchanged
+            .context("the replica does not respond")?
+            .context(broken)?;
+        *slot = Some(connection);
+        response.map(|()| body).map_err(|message| anyhow!(message))
+    }
+}
+
+impl Files for RemoteFiles {
+    fn list(&self, kind: FileType) -> BoxFuture<'_, Result<Vec<(Id, u32)>>> {
+        Box::pin(async move {
+            let listing = self.call(Request::List(kind), &[]).await?;
+            Ok(serde_json::from_slice(&listing)?)
+        })
+    }
+
+    fn read(&self, file: File) -> BoxFuture<'_, Result<Bytes>> {
+        Box::pin(self.call(Request::Read(file), &[]))
+    }
+
+    fn write(&self, file: File, content: Bytes) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.call(Request::Write(file), &content).await.map(drop) })
+    }
+
+    fn remove(&self, file: File) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move { self.call(Request::Remove(file), &[]).await.map(drop) })
+    }
+}
+
+async fn send(
+    connection: &mut impl Connection,
+    header: &impl Serialize,
+    body: &[u8],
+) -> Result<()> {
+    let header = serde_json::to_vec(header)?;
+    check_length(header.len(), MAX_HEADER_BYTES)?;
+    check_length(body.len(), MAX_BODY_BYTES)?;
+    let length = |part: &[u8]| (part.len() as u32).to_be_bytes();
+    let start = [&length(&header)[..], &header, &length(body)].concat();
+    connection.write_all(&start).await?;
+    connection.write_all(body).await?;
+    Ok(connection.flush().await?)
+}
+
+async fn receive<T: DeserializeOwned>(connection: &mut impl Connection) -> Result<(T, Bytes)> {
+    let header = receive_part(connection, MAX_HEADER_BYTES).await?;
+    let body = receive_part(connection, MAX_BODY_BYTES).await?;
+    Ok((serde_json::from_slice(&header)?, body.into()))
+}
+
+async fn receive_part(connection: &mut impl Connection, max_bytes: usize) -> Result<Vec<u8>> {
+    let length = connection.read_u32().await? as usize;
+    check_length(length, max_bytes)?;
+    let mut part = vec![0; length];
+    connection.read_exact(&mut part).await?;
+    Ok(part)
+}
+
+fn check_length(n_bytes: usize, max_bytes: usize) -> Result<()> {
+    ensure!(
+        n_bytes <= max_bytes,
+        "a message has {n_bytes} bytes, and the limit is {max_bytes}"
+    );
+    Ok(())
+}

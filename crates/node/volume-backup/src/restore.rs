@@ -1,0 +1,237 @@
+//! Writes a snapshot to a new directory: first all entries, then the contents in the order of their packs, then owners, modes and
+//! times.
+//!
+//! `rustic_core`'s own restore panics if a read fails, only logs a failure to set an owner, and trusts the names in the snapshot,
+//! which another node may have written.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use rustic_core::jiff::Timestamp;
+use rustic_core::repofile::{BlobType, Metadata, Node, NodeType, PackId, SnapshotFile};
+use rustic_core::{BlobId, DataId, IndexedFullStatus, Repository};
+use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
+
+use crate::backend::Failure;
+use crate::source::{
+    MAX_DEPTH, MAX_FILES, MAX_VOLUME_BYTES, ROOT, SPECIAL_BITS, is_kept_attribute,
+};
+
+struct Restorer<'a> {
+    repository: &'a Repository<IndexedFullStatus>,
+    failure: &'a Failure,
+    /// A directory comes before its entries.
+    created: Vec<Created>,
+    chunks: Vec<Chunk>,
+    /// The first path of each file with hard links, by device and inode.
+    linked: HashMap<(u64, u64), PathBuf>,
+    n_files: u64,
+    size_bytes: u64,
+}
+
+struct Created {
+    path: PathBuf,
+    metadata: Metadata,
+    is_symlink: bool,
+}
+
+/// The order of the fields is the order in which chunks are read.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Chunk {
+    pack: PackId,
+    pack_offset: u32,
+    id: DataId,
+    length: u32,
+    /// An index into `created`.
+    file: usize,
+    file_offset: u64,
+}
+
+/// Creates `target`, durably. Nobody else may write to its parent meanwhile.
+pub(crate) fn restore(
+    repository: &Repository<IndexedFullStatus>,
+    failure: &Failure,
+    snapshot: &SnapshotFile,
+    target: &Path,
+) -> Result<()> {
+    let root = failure.explain(repository.node_from_snapshot_and_path(snapshot, ROOT))?;
+    ensure!(root.is_dir(), "the backup does not contain a volume");
+    let mut restorer = Restorer {
+        repository,
+        failure,
+        created: Vec::new(),
+        chunks: Vec::new(),
+        linked: HashMap::new(),
+        n_files: 0,
+        size_bytes: 0,
+    };
+    restorer.create(target.to_owned(), root, 0)?;
+    restorer.chunks.sort_unstable();
+    restorer.check_space(target)?;
+    restorer.write_contents()?;
+    let root = File::open(target)?;
+    for created in restorer.created.iter().rev() {
+        let unset = || format!("cannot set the owner, mode or times of {:?}", created.path);
+        created.set_metadata().with_context(unset)?;
+    }
+    rustix::fs::syncfs(root).context("cannot sync the restored files")
+}
+
+impl Restorer<'_> {
+    /// Every call fails if the path exists, so no link of the snapshot is ever followed.
+    fn create(&mut self, path: PathBuf, node: Node, depth: usize) -> Result<()> {
+        self.failure.check()?;
+        self.n_files += 1;
+        ensure!(
+            depth <= MAX_DEPTH && self.n_files <= MAX_FILES,
+            "the backup has more than {MAX_DEPTH} levels or {MAX_FILES} files"
+        );
+        let failed = || format!("cannot create {path:?}");
+        match &node.node_type {
+            NodeType::Dir => fs::create_dir(&path).with_context(failed)?,
+            NodeType::File => {
+                if node.meta.links > 1 {
+                    match self.linked.entry((node.meta.device_id, node.meta.inode)) {
+                        Entry::Occupied(first) => {
+                            return fs::hard_link(first.get(), &path).with_context(failed);
+                        }
+                        Entry::Vacant(first) => drop(first.insert(path.clone())),
+                    }
+                }
+                self.create_file(&path, &node).with_context(failed)?;
+            }
+            link @ NodeType::Symlink { .. } => {
+                symlink(link.to_link(), &path).with_context(failed)?
+            }
+            NodeType::Fifo => rustix::fs::mknodat(CWD, &path, FileType::Fifo, Mode::empty(), 0)
+                .with_context(failed)?,
+            NodeType::Dev { .. } | NodeType::Chardev { .. } | NodeType::Socket => return Ok(()),
+        }
+        let subtree = node.subtree.filter(|_| node.is_dir());
+        self.created.push(Created {
+            path: path.clone(),
+            is_symlink: node.is_symlink(),
+            metadata: node.meta,
+        });
+        let Some(subtree) = subtree else {
+            return Ok(());
+        };
+        for child in self
+            .failure
+            .explain(self.repository.get_tree(&subtree))?
+            .nodes
+        {
+            let name = child.name().into_owned();
+            if Path::new(&name).file_name() != Some(name.as_os_str()) {
+                bail!("the backup contains the invalid name {name:?}");
+            }
+            self.create(path.join(name), child, depth + 1)?;
+        }
+        Ok(())
+    }
+
+    /// Creates a file that consists of a hole, and notes its chunks.
+    fn create_file(&mut self, path: &Path, node: &Node) -> Result<()> {
+        let mut file_offset = 0;
+        for id in node.content.iter().flatten() {
+            let entry = self.failure.explain(self.repository.get_index_entry(id))?;
+            let length = entry.location.data_length();
+            self.chunks.push(Chunk {
+                pack: entry.pack,
+                pack_offset: entry.location.offset,
+                id: *id,
+                length,
+                file: self.created.len(),
+                file_offset,
+            });
+            file_offset += u64::from(length);
+        }
+        self.size_bytes += file_offset;
+        ensure!(
+            self.size_bytes <= MAX_VOLUME_BYTES,
+            "the backup has more than {MAX_VOLUME_BYTES} bytes"
+        );
+        Ok(File::create_new(path)?.set_len(file_offset)?)
+    }
+
+    /// Refuses a restore that would certainly fill the disk. Equal chunks count once, because they may be holes.
+    fn check_space(&self, target: &Path) -> Result<()> {
+        let distinct = self.chunks.chunk_by(|a, b| a.id == b.id);
+        let needed: u64 = distinct.map(|equal| u64::from(equal[0].length)).sum();
+        let disk = rustix::fs::statvfs(target)?;
+        let available = disk.f_bavail.saturating_mul(disk.f_frsize);
+        ensure!(
+            needed <= available,
+            "the backup needs at least {} MiB, but the node's disk has only {} MiB free",
+            needed >> 20,
+            available >> 20
+        );
+        Ok(())
+    }
+
+    fn write_contents(&self) -> Result<()> {
+        for equal in self.chunks.chunk_by(|a, b| a.id == b.id) {
+            let id = BlobId::from(*equal[0].id);
+            let data = self.repository.get_blob_cached(&id, BlobType::Data);
+            let data = self.failure.explain(data)?;
+            if data.iter().all(|byte| *byte == 0) {
+                continue;
+            }
+            for chunk in equal {
+                let path = &self.created[chunk.file].path;
+                File::options()
+                    .write(true)
+                    .open(path)
+                    .and_then(|file| file.write_all_at(&data, chunk.file_offset))
+                    .with_context(|| format!("cannot write {path:?}"))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Created {
+    fn set_metadata(&self) -> Result<()> {
+        let (path, metadata) = (&self.path, &self.metadata);
+        // The owner goes first, because a change of it clears the setuid bit and file capabilities.
+        lchown(path, metadata.uid, metadata.gid)?;
+        if !self.is_symlink {
+            let attributes = metadata.extended_attributes.iter();
+            for attribute in attributes.filter(|it| is_kept_attribute(&it.name)) {
+                let value = attribute.value.as_deref().unwrap_or(&[]);
+                match rustix::fs::lsetxattr(path, &attribute.name, value, XattrFlags::empty()) {
+                    // As under Docker, a file system that has no such attributes gets the file without them.
+                    Err(Errno::NOTSUP) => {}
+                    written => written?,
+                }
+            }
+            // restic omits a mode of zero.
+            let go_mode = metadata.mode.unwrap_or(0);
+            let special = SPECIAL_BITS.iter().filter(|(_, go)| go_mode & go != 0);
+            let mode = special.fold(go_mode & 0o777, |mode, (bit, _)| mode | bit);
+            fs::set_permissions(path, Permissions::from_mode(mode))?;
+        }
+        if let Some(modified) = metadata.mtime.map(timespec) {
+            let times = Timestamps {
+                last_access: modified,
+                last_modification: modified,
+            };
+            rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?;
+        }
+        Ok(())
+    }
+}
+
+fn timespec(time: Timestamp) -> Timespec {
+    const SECOND: i128 = 1_000_000_000;
+    let nanoseconds = time.as_nanosecond();
+    Timespec {
+        tv_sec: nanoseconds.div_euclid(SECOND) as i64,
+        tv_nsec: nanoseconds.rem_euclid(SECOND) as i64,
+    }
+}

@@ -1,0 +1,329 @@
+//! Backups and restores of real directories. `scripts/test` installs `restic`.
+
+use std::ffi::OsStr;
+use std::fs::{self, File, Permissions};
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, PermissionsExt as _, lchown, symlink};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::Arc;
+
+use anyhow::Result;
+use bytes::Bytes;
+use kontiki_backup_store::{S3Config, Store};
+use ring::rand::{SecureRandom as _, SystemRandom};
+use rustic_core::{FileType, Id};
+use rustix::fs::{CWD, Mode, XattrFlags};
+use tempfile::TempDir;
+use tokio::runtime::Runtime;
+
+use crate::protocol::{Action, Job, Outcome, RemoteFiles, serve};
+use crate::{Backup, BackupOptions, Claim, Failure, Files, Password, Repository, StoredFiles};
+
+/// Far in the future, so that no file counts as recently changed.
+const NOW_MS: u64 = 4_000_000_000_000;
+
+struct Fixture {
+    dir: TempDir,
+    runtime: Runtime,
+    password: Password,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let fixture = Self {
+            dir: tempfile::tempdir().unwrap(),
+            runtime: Runtime::new().unwrap(),
+            password: Password::derive("secret", "repository"),
+        };
+        fs::create_dir(fixture.path("volume")).unwrap();
+        fixture
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    fn files(&self) -> Arc<StoredFiles> {
+        let store = Store::open(self.dir.path(), &S3Config::default()).unwrap();
+        Arc::new(StoredFiles {
+            store: Arc::new(store),
+            path: "repository".into(),
+        })
+    }
+
+    fn open(&self) -> Repository {
+        let runtime = self.runtime.handle().clone();
+        Repository::open_or_create(self.files(), &self.password, runtime, Failure::default())
+            .unwrap()
+    }
+
+    fn back_up_with(&self, change: impl FnOnce(&mut BackupOptions)) -> Result<Backup> {
+        let mut options = BackupOptions {
+            volume: self.path("volume"),
+            within: PathBuf::new(),
+            cluster: "cluster".into(),
+            node: "node".into(),
+            claim: Claim::default(),
+            unix_ms: NOW_MS,
+            is_strict: false,
+        };
+        change(&mut options);
+        self.open().back_up(options)
+    }
+
+    fn back_up(&self) -> Backup {
+        self.back_up_with(|_| {}).unwrap()
+    }
+
+    fn restore(&self, backup: &Backup) -> Result<PathBuf> {
+        let target = self.path(&format!("restored-{}", backup.id));
+        self.open().restore(&backup.id, &target)?;
+        Ok(target)
+    }
+
+    fn restic(&self, args: &[&str]) {
+        let output = Command::new("restic")
+            .arg("--no-cache")
+            .args(args)
+            .env("RESTIC_REPOSITORY", self.path("repository"))
+            .env("RESTIC_PASSWORD", self.password.expose())
+            .output()
+            .unwrap();
+        assert!(output.status.success(), "restic {args:?}: {output:?}");
+    }
+
+    fn stored_bytes(&self) -> u64 {
+        let files = self.files();
+        let listing = self.runtime.block_on(files.store.list("repository/"));
+        listing.unwrap().iter().map(|file| file.size_bytes).sum()
+    }
+}
+
+fn noise(n_bytes: usize) -> Vec<u8> {
+    let mut bytes = vec![0; n_bytes];
+    SystemRandom::new().fill(&mut bytes).unwrap();
+    bytes
+}
+
+/// The names, types, modes, owners, times, link counts, targets and checksums of everything in a directory.
+fn listing(dir: &Path) -> String {
+    let script = r"find . -printf '%p %y %m %U %G %T@ %n %l\n' -type f -exec cksum {} \; | sort";
+    let output = Command::new("sh")
+        .args(["-c", script])
+        .current_dir(dir)
+        .output();
+    String::from_utf8_lossy(&output.unwrap().stdout).into_owned()
+}
+
+#[test]
+fn kontiki_and_restic_restore_contents_and_metadata() {
+    let fixture = Fixture::new();
+    let volume = fixture.path("volume");
+    fs::create_dir_all(volume.join("a/empty")).unwrap();
+    fs::write(volume.join("a/data"), noise(100_000)).unwrap();
+    fs::write(volume.join("a.b"), "").unwrap();
+    fs::write(volume.join(OsStr::from_bytes(b"odd \"\\\n\xff")), "odd").unwrap();
+    let sparse = File::create(volume.join("sparse")).unwrap();
+    sparse.write_all_at(b"end", 4 << 20).unwrap();
+    fs::hard_link(volume.join("a/data"), volume.join("same")).unwrap();
+    symlink(fixture.dir.path(), volume.join("outside")).unwrap();
+    let fifo = rustix::fs::FileType::Fifo;
+    rustix::fs::mknodat(CWD, volume.join("pipe"), fifo, Mode::RUSR, 0).unwrap();
+    rustix::fs::setxattr(volume.join("a"), "user.kind", b"seed", XattrFlags::empty()).unwrap();
+    for (name, mode) in [("", 0o2770), ("a/data", 0o4750), ("a/empty", 0o1777)] {
+        // Only root can do this, and the rest of the test is of use without it.
+        let _ = lchown(volume.join(name), Some(999), Some(998));
+        fs::set_permissions(volume.join(name), Permissions::from_mode(mode)).unwrap();
+    }
+    let backup = fixture.back_up();
+    assert!(backup.is_consistent);
+    assert_eq!(
+        fixture.open().backups().unwrap(),
+        std::slice::from_ref(&backup)
+    );
+
+    let restored = fixture.restore(&backup).unwrap();
+    assert!(listing(&volume).contains("./a/data f 4750"));
+    assert_eq!(listing(&restored), listing(&volume));
+    assert!(restored.join("sparse").metadata().unwrap().blocks() < 1000);
+    let mut value = [0; 4];
+    rustix::fs::getxattr(restored.join("a"), "user.kind", &mut value[..]).unwrap();
+    assert_eq!(&value, b"seed");
+    assert!(fixture.restore(&backup).is_err(), "the target exists");
+
+    fixture.restic(&["check", "--read-data"]);
+    let target = fixture.path("by-restic");
+    fixture.restic(&["restore", "latest", "--target", target.to_str().unwrap()]);
+    assert_eq!(listing(&target.join("volume")), listing(&volume));
+}
+
+/// With `KONTIKI_VOLUME_MIB=1024` and `--no-capture`, this prints the figures of `docs/volume-backups.md`.
+#[test]
+fn changing_one_percent_stores_less_than_five_percent() {
+    let size_mib = std::env::var("KONTIKI_VOLUME_MIB").map_or(16, |text| text.parse().unwrap());
+    let size_bytes: u64 = size_mib << 20;
+    let fixture = Fixture::new();
+    let file = File::create(fixture.path("volume/table")).unwrap();
+    for offset in (0..size_bytes).step_by(1 << 20) {
+        file.write_all_at(&noise(1 << 20), offset).unwrap();
+    }
+    let mut backup = fixture.back_up();
+    let first_bytes = fixture.stored_bytes();
+    println!("the first backup stores {first_bytes} bytes");
+    // Evenly spaced pages are the worst case, because no two of them share a chunk.
+    for run_bytes in [size_bytes / 100, 8192, 4096] {
+        let before = fixture.stored_bytes();
+        for run in 0..size_bytes / 100 / run_bytes {
+            let changed = noise(run_bytes as usize);
+            file.write_all_at(&changed, run * run_bytes * 100).unwrap();
+        }
+        backup = fixture.back_up();
+        let added = fixture.stored_bytes() - before;
+        let percent = 100.0 * added as f64 / first_bytes as f64;
+        println!("runs of {run_bytes} bytes: {added} bytes, {percent:.2}%");
+        assert!((0.9..5.0).contains(&percent), "{percent}");
+    }
+    let restored = fixture.restore(&backup).unwrap();
+    assert_eq!(listing(&restored), listing(&fixture.path("volume")));
+}
+
+#[test]
+fn retention_goes_by_number_and_spares_other_claims_and_clusters() {
+    let fixture = Fixture::new();
+    let mut newest = Backup::default();
+    for (cluster, uid, unix_ms) in [
+        ("a", "new", 7),
+        ("b", "old", 5),
+        ("b", "new", 9),
+        ("b", "new", 3),
+        ("b", "new", 2),
+        ("b", "new", 1),
+    ] {
+        fs::write(fixture.path("volume/file"), noise(50_000)).unwrap();
+        let change = |options: &mut BackupOptions| {
+            (options.claim.uid, options.unix_ms) = (uid.into(), unix_ms);
+            options.cluster = cluster.into();
+        };
+        newest = fixture.back_up_with(change).unwrap();
+        fixture.open().apply_retention(&newest, 2).unwrap();
+    }
+    fixture.open().apply_retention(&newest, 0).unwrap();
+    let kept = fixture.open().backups().unwrap();
+    assert_eq!(
+        kept.iter().map(|it| it.number).collect::<Vec<_>>(),
+        [1, 2, 5, 6]
+    );
+    let restored = fixture.restore(&newest).unwrap();
+    assert_eq!(listing(&restored), listing(&fixture.path("volume")));
+    fixture.restic(&["check", "--read-data"]);
+}
+
+#[test]
+fn source_directory_replaces_the_volume_and_cannot_leave_it() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.path("volume/copy")).unwrap();
+    fs::write(fixture.path("volume/copy/dump"), "dump").unwrap();
+    symlink(fixture.dir.path(), fixture.path("volume/link")).unwrap();
+    let from = |within: &str| fixture.back_up_with(|options| options.within = within.into());
+    let restored = fixture.restore(&from("./copy/").unwrap()).unwrap();
+    assert_eq!(listing(&restored), listing(&fixture.path("volume/copy")));
+    for within in ["link", "link/volume", "..", "/", "missing", "copy/dump"] {
+        let error = from(within).unwrap_err().to_string();
+        assert!(error.contains(within), "{error}");
+    }
+}
+
+#[test]
+fn failed_backup_saves_no_snapshot() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("volume/file"), "content").unwrap();
+    fixture.open();
+    // No pack can be written, because a file has the name of their folder.
+    fs::write(fixture.path("repository/data"), "").unwrap();
+    let error = fixture.back_up_with(|_| {}).unwrap_err().to_string();
+    assert!(error.contains("cannot write"), "{error}");
+    fs::remove_file(fixture.path("repository/data")).unwrap();
+
+    let deep = "d/".repeat(crate::source::MAX_DEPTH + 1);
+    fs::create_dir_all(fixture.path("volume").join(deep)).unwrap();
+    let error = fixture.back_up_with(|_| {}).unwrap_err().to_string();
+    assert!(error.contains("levels"), "{error}");
+    assert_eq!(fixture.open().backups().unwrap(), []);
+}
+
+#[test]
+fn change_during_a_backup_is_noticed() {
+    let fixture = Fixture::new();
+    // The backup itself changes a volume that contains the repository.
+    let of_all = |is_strict| {
+        fixture
+            .back_up_with(|it| (it.volume, it.is_strict) = (fixture.dir.path().into(), is_strict))
+    };
+    assert!(!of_all(false).unwrap().is_consistent);
+    assert!(of_all(true).unwrap_err().to_string().contains("changed"));
+    assert_eq!(fixture.open().backups().unwrap().len(), 1);
+}
+
+#[test]
+fn damaged_pack_fails_the_restore() {
+    let fixture = Fixture::new();
+    fs::write(fixture.path("volume/file"), noise(100_000)).unwrap();
+    let backup = fixture.back_up();
+    let files = fixture.files();
+    let packs = fixture
+        .runtime
+        .block_on(files.store.list("repository/data/"));
+    let largest = packs.unwrap().into_iter().max_by_key(|it| it.size_bytes);
+    let pack = File::options()
+        .write(true)
+        .open(fixture.path(&largest.unwrap().name));
+    pack.unwrap().write_all_at(b"damage", 50_000).unwrap();
+    assert!(fixture.restore(&backup).is_err());
+}
+
+#[test]
+fn node_may_only_change_what_its_job_needs() {
+    let fixture = Fixture::new();
+    let back_up = |keep| Action::BackUp {
+        cluster: String::new(),
+        claim: Claim::default(),
+        keep,
+        is_final: false,
+    };
+    let restore = Action::Restore { id: String::new() };
+    for (action, expected) in [
+        (back_up(0), (true, false)),
+        (restore, (false, false)),
+        (back_up(1), (true, true)),
+    ] {
+        let job = Job {
+            password: fixture.password.clone(),
+            handle: "volume".into(),
+            action,
+        };
+        let (replica, agent) = tokio::io::duplex(1024);
+        let agent = async {
+            let (_, remote) = RemoteFiles::accept(agent).await.unwrap();
+            let file = crate::files::File {
+                kind: FileType::Pack,
+                id: Id::default(),
+            };
+            let job = async {
+                let is_written = remote.write(file, Bytes::from(vec![7; 5000])).await.is_ok();
+                assert_eq!(
+                    remote.list(FileType::Pack).await.unwrap(),
+                    [(file.id, 5000)]
+                );
+                assert_eq!(remote.read(file).await.unwrap(), vec![7; 5000]);
+                assert_eq!((is_written, remote.remove(file).await.is_ok()), expected);
+                Outcome::from(Err(anyhow::anyhow!("done")))
+            };
+            remote.run(&Failure::default(), job).await.unwrap();
+        };
+        let files = fixture.files();
+        let both = async { tokio::join!(serve(replica, &job, &*files), agent) };
+        let (outcome, ()) = fixture.runtime.block_on(both);
+        assert_eq!(outcome.unwrap().error.as_deref(), Some("done"));
+    }
+}
