@@ -37,6 +37,7 @@ use crate::session::api_client::ApiClient;
 use crate::session::outbox::Outbox;
 use crate::streams::StreamServer;
 use crate::volumes::VolumeManager;
+use crate::volumes::backup::BackupJobs;
 use crate::volumes::tokens::TokenManager;
 use crate::{hollow, machine, node_address};
 
@@ -142,8 +143,10 @@ impl Components {
             VolumeManager: node, cache, csi, tokens, api_client, events;
             local_path: Default::default(), trust_bundles: Default::default(), certificates: Default::default()
         });
+        let backups =
+            Arc::new(wire! { BackupJobs: node, runtime, cache; busy: Default::default() });
         let http_api =
-            Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes });
+            Arc::new(wire! { HttpApi: node, runtime, cache, pressure, sampler, volumes, backups });
         let streams = Arc::new(wire! { StreamServer: node, runtime, cache, pod_network, http_api });
         let status = Arc::new(wire! {
             StatusReporter: node, runtime, outbox, pressure, csi, device_plugins, ingress, network, is_shutting_down;

@@ -4,6 +4,7 @@
 mod drivers;
 mod images;
 mod logs;
+mod volume_backups;
 
 use std::sync::Arc;
 
@@ -23,6 +24,7 @@ use crate::node::NodeInfo;
 use crate::node_pressure::NodePressure;
 pub use crate::stats::StatsSampler;
 use crate::stats::{metrics, summary};
+use crate::volumes::backup::BackupJobs;
 use crate::volumes::{VolumeManager, local_path};
 
 const JSON: &str = "application/json";
@@ -35,6 +37,7 @@ pub struct HttpApi {
     pub pressure: Arc<NodePressure>,
     pub sampler: Arc<StatsSampler>,
     pub volumes: Arc<VolumeManager>,
+    pub backups: Arc<BackupJobs>,
 }
 
 impl HttpApi {
@@ -47,6 +50,9 @@ impl HttpApi {
             && let Some(call) = path.strip_prefix("/csi/")
         {
             return drivers::call(&self.volumes, call, request).await;
+        }
+        if *request.method() == Method::POST && path == kontiki_volume_backup::protocol::PATH {
+            return volume_backups::upgrade(&self.backups, request);
         }
         if !matches!(*request.method(), Method::GET | Method::HEAD) {
             return respond(StatusCode::METHOD_NOT_ALLOWED, TEXT, "Method Not Allowed\n");

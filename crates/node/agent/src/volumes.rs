@@ -1,6 +1,7 @@
 //! The volumes of pods. Each volume type has its own module; most are directories in the agent's data directory.
 
 pub(crate) mod atomic_writer;
+pub(crate) mod backup;
 #[cfg(test)]
 mod certificate_tests;
 pub(crate) mod claims;

@@ -23,7 +23,7 @@ pub(super) async fn serve(
     let connection = http1::Builder::new().serve_connection(TokioIo::new(near), service);
     let (read, write) = tokio::io::split(far);
     let (served, passed) = tokio::join!(
-        connection,
+        connection.with_upgrades(),
         ports::copy_streams(read, write, inbound, outbound)
     );
     if let Err(error) = served {

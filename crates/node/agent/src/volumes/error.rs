@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use kontiki_apimachinery::quantity;
 use kontiki_apimachinery::volumes::DIRECTORY_STATE;
+use kontiki_volume_backup::api::MOVING_TO;
 
 use crate::containers::downward_api;
 use crate::csi;
@@ -50,10 +51,15 @@ pub enum Error {
     #[error("path \"{0}\" does not exist")]
     MissingPath(PathBuf),
     #[error(
-        "the directory {path} of persistentvolume \"{volume}\" is missing; mount its disk or restore it from a backup, or \
+        "the directory {path} of persistentvolume \"{volume}\" is missing; mount its disk, run `kontiki volume restore`, or \
          start empty with `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
     )]
     LostDirectory { volume: String, path: PathBuf },
+    #[error(
+        "persistentvolume \"{0}\" is being moved; if `kontiki volume move` was killed, run it again, or cancel the move with \
+         `kubectl annotate pv {0} {MOVING_TO}-`"
+    )]
+    Moving(String),
     #[error("{0} is an invalid volume type")]
     InvalidHostPathType(String),
     #[error("hostPath type check failed: {0} is not {1}")]

@@ -9,6 +9,7 @@ use std::{fs, io};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use kontiki_apimachinery::volumes::{DirectoryState, local_source};
+use kontiki_volume_backup::api::MOVING_TO;
 use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tonic::Status;
@@ -31,7 +32,7 @@ pub fn handle<'a>(node: &NodeInfo, volume: &'a PersistentVolume) -> Option<&'a s
 }
 
 /// Whether a handle can be a directory's name. Names that begin with a dot are reserved for the agent.
-fn is_plain(handle: &str) -> bool {
+pub(super) fn is_plain(handle: &str) -> bool {
     !handle.is_empty() && !handle.starts_with('.') && !handle.contains('/')
 }
 
@@ -53,8 +54,12 @@ pub(super) fn ensure(
     handle: &str,
 ) -> Result<(), Error> {
     let (node, path) = (&volumes.node, path(&volumes.node, handle));
+    let name = volume.metadata.name.clone().unwrap_or_default();
+    let annotations = volume.metadata.annotations.as_ref();
+    if annotations.is_some_and(|it| it.contains_key(MOVING_TO)) {
+        return Err(Error::Moving(name));
+    }
     if !path.try_exists().map_err(with_path(&path))? {
-        let name = volume.metadata.name.clone().unwrap_or_default();
         let state = DirectoryState::of(volume);
         if state == DirectoryState::Created {
             return Err(Error::LostDirectory { volume: name, path });
