@@ -111,6 +111,7 @@ async fn encrypted_s3_backup_can_be_restored() {
             credentials_file: Some(credentials.clone()),
             ..S3Config::default()
         }),
+        volumes: None,
     };
     restart_with(&cluster, 1, |it| it.backup = Some(config.clone())).await;
     let contains = |fragment| move |it: &Value| it.as_str().unwrap().contains(fragment);

@@ -17,6 +17,27 @@ pub struct BackupConfig {
     pub recipients: Vec<String>,
     /// How to reach the bucket.
     pub s3: Option<S3Config>,
+    /// With this table, local volumes are backed up too.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<VolumeBackupConfig>,
+}
+
+/// The `[backup.volumes]` table. A missing key has the value that it has in `[backup]`.
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
+#[serde(rename_all = "kebab-case", deny_unknown_fields, default)]
+pub struct VolumeBackupConfig {
+    /// Time between the backups of a claim.
+    pub interval: Option<String>,
+    /// How many backups of each claim are kept; 0 for all.
+    pub keep: Option<usize>,
+}
+
+impl BackupConfig {
+    /// The time between the backups of a claim; `None` if volumes are not backed up.
+    pub fn volume_interval(&self) -> Option<&str> {
+        let own = self.volumes.as_ref()?.interval.as_ref();
+        Some(own.unwrap_or(&self.interval))
+    }
 }
 
 impl Default for BackupConfig {
@@ -27,6 +48,7 @@ impl Default for BackupConfig {
             keep: 48,
             recipients: Vec::new(),
             s3: None,
+            volumes: None,
         }
     }
 }

@@ -25,7 +25,7 @@ use kontiki_state::resource_set::ResourceSet;
 pub use scheduling::ProfileConfig;
 use serde::{Deserialize, Serialize};
 
-pub use self::backup::{BackupConfig, S3Config};
+pub use self::backup::{BackupConfig, S3Config, VolumeBackupConfig};
 pub use self::brief::{without_defaults, without_defaults_except};
 pub use self::duration::parse_duration;
 pub use self::inherited::{INHERITED, InheritedSettings};

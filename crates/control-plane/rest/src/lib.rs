@@ -23,6 +23,7 @@ pub mod tls;
 
 pub use discovery::version::BuildInfo;
 pub use handlers::router;
+pub use reverse_proxy::send_http1;
 pub use server::routers::Routers;
 pub use server::{ConnectionLimiter, ListenerState, OpenConnections, serve};
-pub use state::RestOptions;
+pub use state::{PathHandler, RestOptions};

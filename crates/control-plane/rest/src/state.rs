@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use axum::body::Body;
+use axum::extract::Request;
 use http::HeaderValue;
 use kontiki_apiserver::ApiServer;
 
@@ -12,6 +14,9 @@ use crate::discovery::version::BuildInfo;
 use crate::encoding::watch::FrameCache;
 use crate::health::Check;
 
+/// Turns an authorized request into the JSON body of a 200 response.
+pub type PathHandler = Box<dyn Fn(Request) -> Body + Send + Sync>;
+
 #[derive(Default)]
 pub struct RestOptions {
     /// The `host:port` that discovery reports as the server's address.
@@ -20,12 +25,15 @@ pub struct RestOptions {
     pub build: BuildInfo,
     /// The checks behind `/livez` and `/readyz`, in addition to `ping`.
     pub checks: Vec<Check>,
+    /// Serves `/volumebackups` and the paths below it.
+    pub volume_backups: Option<PathHandler>,
 }
 
 pub struct AppState {
     pub api: ApiServer,
     pub build: BuildInfo,
     pub checks: Vec<Check>,
+    pub volume_backups: Option<PathHandler>,
     pub discovery: Discovery,
     pub openapi: OpenApi,
     pub openapi_v2: OpenApiV2,
@@ -38,6 +46,7 @@ impl AppState {
             api,
             build: options.build,
             checks: options.checks,
+            volume_backups: options.volume_backups,
             discovery: Discovery::new(&options.advertise),
             openapi: OpenApi::default(),
             openapi_v2: OpenApiV2::default(),

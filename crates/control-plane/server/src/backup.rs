@@ -5,16 +5,20 @@
 //! ```
 //!
 //! A backup is an ordinary snapshot file, or that file in the age format. It is streamed and never held in memory.
+//! `volumes` backs up local volumes to the same destination.
 
 mod encryption;
 mod fetch;
+mod holder;
 mod name;
 mod policy;
 mod record;
 mod schedule;
 mod store;
 mod timer;
+mod volumes;
 
 pub use fetch::{LocalSnapshot, Source, list};
 pub use record::status_of;
 pub use schedule::Schedule;
+pub use volumes::VolumeBackups;

@@ -147,7 +147,8 @@ impl Replica {
         );
         renew::set_front_proxy_identity(&authorities, &api)?;
         authorities.follow_token_keys(consensus.store(), api.options().issuer.clone());
-        let rest = rest(&config, build, &consensus, &contact, &api);
+        let volumes = backup::VolumeBackups::new(backups.as_ref(), &config.name, &api, &consensus);
+        let rest = rest(&config, build, &consensus, &contact, &api, &volumes);
         let control = DedicatedRuntime::control()?;
         let manager = control.run(|| {
             let options =
@@ -198,6 +199,7 @@ impl Replica {
             spawn(TaskKind::Housekeeping, format::run(consensus.clone())),
             spawn(TaskKind::Housekeeping, history::expire(consensus.clone())),
             spawn(TaskKind::Housekeeping, settings.run(consensus.clone())),
+            spawn(TaskKind::Housekeeping, volumes.run()),
             spawn(TaskKind::Housekeeping, trimming),
             spawn(TaskKind::Housekeeping, extensions),
             spawn(TaskKind::Housekeeping, promoting),
@@ -248,11 +250,13 @@ fn rest(
     consensus: &Consensus,
     contact: &watch::Receiver<Contact>,
     api: &ApiServer,
+    volumes: &Arc<backup::VolumeBackups>,
 ) -> Router {
     let options = RestOptions {
         build,
         advertise: config.advertise.clone(),
         checks: readiness::checks(consensus, contact.clone()),
+        volume_backups: Some(volumes.clone().handler()),
     };
     kontiki_rest::router(api.clone(), options)
 }

@@ -19,6 +19,14 @@ pub(crate) fn watch(consensus: &Consensus, resource: &ResourceId) -> (Arc<Notify
     (changed, consensus.store().subscribe(&interest, waker))
 }
 
+/// Deletes a setting if it is still at the revision `read_at`.
+pub(crate) fn removal(name: &str, read_at: Revision) -> Proposal {
+    Proposal::batch(vec![Op::Delete {
+        key: Key::new(CONFIGURATION, "", name),
+        pre: Precondition::revision(read_at),
+    }])
+}
+
 /// A compare-and-swap of a setting. It creates the setting if `read_at` is `None`, and otherwise updates it if it is still at
 /// that revision.
 pub(crate) fn proposal(

@@ -91,6 +91,14 @@ async fn serve_non_resource(
     match &parsed.route {
         Route::Invalid(status) => Err(status.clone()),
         Route::Unknown => aggregated_document(state, parsed, &request),
+        Route::VolumeBackups => match &state.volume_backups {
+            Some(handler) => Ok(respond::with_body(
+                StatusCode::OK,
+                "application/json",
+                handler(request),
+            )),
+            None => not_found(),
+        },
         _ if !matches!(*request.method(), Method::GET | Method::HEAD) => {
             Err(path::method_not_allowed())
         }
@@ -154,6 +162,10 @@ async fn document(
                 .openapi
                 .document(&kinds, (group, version), headers, query)
         }
-        Route::Resource(_) | Route::History | Route::Invalid(_) | Route::Unknown => not_found(),
+        Route::Resource(_)
+        | Route::History
+        | Route::VolumeBackups
+        | Route::Invalid(_)
+        | Route::Unknown => not_found(),
     }
 }

@@ -22,6 +22,8 @@ pub enum Route {
     HealthMetrics,
     /// `/history`: the latest changes of all kinds.
     History,
+    /// `/volumebackups` and the paths below it.
+    VolumeBackups,
     /// `/api`: versions of the core group.
     CoreVersions,
     /// `/apis`: all other groups.
@@ -182,6 +184,7 @@ fn route(kinds: &Kinds, path: &str) -> Route {
         ["livez" | "readyz" | "healthz"] | ["livez" | "readyz" | "healthz", _] => {
             Route::Health(trimmed[1..].to_owned())
         }
+        ["volumebackups", ..] => Route::VolumeBackups,
         ["openapi", "v3", "api", version] => openapi(kinds, "", version),
         ["openapi", "v3", "apis", group, version] => openapi(kinds, group, version),
         ["api", version] => resources(kinds, "", version),

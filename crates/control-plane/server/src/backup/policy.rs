@@ -1,6 +1,7 @@
 //! Validates the `[backup]` table of a replica's config file.
 
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -13,6 +14,16 @@ use super::store::Store;
 /// A validated [`BackupConfig`].
 pub(super) struct Policy {
     pub(super) store: Store,
+    pub(super) interval: Duration,
+    pub(super) keep: usize,
+    pub(super) recipients: Recipients,
+    pub(super) volumes: Option<VolumePolicy>,
+}
+
+/// The validated settings for the backups of local volumes.
+#[derive(Clone)]
+pub(super) struct VolumePolicy {
+    pub(super) store: Arc<kontiki_backup_store::Store>,
     pub(super) interval: Duration,
     pub(super) keep: usize,
     pub(super) recipients: Recipients,
@@ -31,12 +42,29 @@ impl Policy {
             "backup.s3: has no effect, because backup.to is a folder"
         );
         let s3 = config.s3.clone().unwrap_or_default();
-        Ok(Self {
+        let mut policy = Self {
             interval: parse_duration(&config.interval).context("backup.interval")?,
             keep: config.keep,
             recipients: Recipients::parse(&config.recipients).context("backup.recipients")?,
             store: Store::open(Path::new(&config.to), &s3).context("backup.s3")?,
-        })
+            volumes: None,
+        };
+        if let Some((table, interval)) = config.volumes.as_ref().zip(config.volume_interval()) {
+            ensure!(
+                !policy.recipients.is_empty(),
+                "backup.volumes: needs backup.recipients, because the key of the volumes' backups is stored beside them"
+            );
+            policy.volumes = Some(VolumePolicy {
+                store: Arc::new(kontiki_backup_store::Store::open(
+                    Path::new(&config.to),
+                    &s3,
+                )?),
+                interval: parse_duration(interval).context("backup.volumes.interval")?,
+                keep: table.keep.unwrap_or(config.keep),
+                recipients: policy.recipients.clone(),
+            });
+        }
+        Ok(policy)
     }
 }
 

@@ -10,12 +10,15 @@ use kontiki_state::command::CONFIGURATION;
 use kontiki_state::{Header, OpResult, Revision};
 use serde::{Deserialize, Serialize};
 
-/// The name of the cluster setting that holds the record.
-const NAME: &str = "backup";
+/// The name of the record of snapshots. Each claim with a local volume has one too.
+pub(super) const NAME: &str = "backup";
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub(super) struct Record {
+    /// The name of the cluster setting that holds the record.
+    #[serde(skip)]
+    pub(super) name: String,
     /// The revision at which this record was read, if one is stored.
     #[serde(skip)]
     pub(super) revision: Option<Revision>,
@@ -52,9 +55,14 @@ pub(super) struct Failure {
 }
 
 impl Record {
-    /// The record in this replica's state, which may lag.
+    /// The record of snapshots.
     pub(super) fn read(consensus: &Consensus) -> Self {
-        let stored = consensus.store().snapshot().find(CONFIGURATION, "", NAME);
+        Self::read_named(consensus, NAME)
+    }
+
+    /// A record in this replica's state, which may lag.
+    pub(super) fn read_named(consensus: &Consensus, name: &str) -> Self {
+        let stored = consensus.store().snapshot().find(CONFIGURATION, "", name);
         let report = |error: &_| tracing::error!(%error, "failed to decode the backup record");
         let record = stored
             .as_ref()
@@ -62,6 +70,7 @@ impl Record {
             .and_then(|decoded| decoded.inspect_err(report).ok())
             .filter(|record| record.cluster_id == consensus.cluster_id());
         Self {
+            name: name.to_owned(),
             revision: stored.map(|stored| stored.revision),
             cluster_id: consensus.cluster_id().to_owned(),
             ..record.unwrap_or_default()
@@ -71,7 +80,11 @@ impl Record {
     /// Stores the record, unless it has changed since it was read. Returns whether it was stored.
     pub(super) async fn write(&self, consensus: &Consensus) -> Result<bool> {
         // With equal uids, the store would take a second replica's creation for a retry of the first one's.
-        let uid = match consensus.store().snapshot().find(CONFIGURATION, "", NAME) {
+        let uid = match consensus
+            .store()
+            .snapshot()
+            .find(CONFIGURATION, "", &self.name)
+        {
             Some(stored) if self.revision.is_some() => stored.header.uid.clone(),
             _ => random_hex(16).into(),
         };
@@ -79,7 +92,7 @@ impl Record {
             uid,
             ..Header::default()
         };
-        let proposal = crate::setting::proposal(NAME, self.revision, header, self);
+        let proposal = crate::setting::proposal(&self.name, self.revision, header, self);
         let results = consensus.propose(proposal, Lane::System);
         Ok(results.await?.iter().all(OpResult::is_done))
     }

@@ -2,11 +2,10 @@
 //! it by a conditional write of the record, so the cluster takes one per period, whichever replica leads.
 
 use std::collections::BTreeMap;
-use std::convert::Infallible;
 use std::io::{self, Write};
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use kontiki_backup_store::Content;
@@ -20,24 +19,19 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 use super::encryption::Recipients;
+use super::holder::{Holder, WRITE_RETRY_DELAY, count_failure};
 use super::name::BackupName;
 use super::policy::Policy;
-use super::record::{Completed, Failure, Record};
-use super::timer::{HOLDER_TIMEOUT, Timer};
+use super::record::{self, Completed, Record};
+use super::timer::Timer;
 
 const POLL_PERIOD: Duration = Duration::from_millis(500);
-const HEARTBEAT_PERIOD: Duration = Duration::from_secs(HOLDER_TIMEOUT.as_secs() / 4);
-/// The delay after a failed write of the record. With `WRITE_ATTEMPTS`, it is long enough to outlast an election.
-const WRITE_RETRY_DELAY: Duration = Duration::from_secs(2);
-const WRITE_ATTEMPTS: usize = 15;
 /// How many chunks, of at most 1 MiB each, are buffered between reading the snapshot and storing it.
 const QUEUED_CHUNKS: usize = 4;
-/// The longest error message that is recorded, in characters.
-const MESSAGE_CHARS: usize = 1000;
 
 /// The backup loop of one replica.
 pub struct Schedule {
-    policy: Policy,
+    pub(super) policy: Policy,
     /// The replica's name.
     replica: String,
     /// Identifies this process in the record.
@@ -115,6 +109,11 @@ impl Schedule {
         consensus: &Consensus,
         keys: BTreeMap<String, String>,
     ) {
+        let holder = Holder {
+            consensus: consensus.clone(),
+            record: record::NAME.to_owned(),
+            id: self.holder.clone(),
+        };
         let mut completed = None;
         let work = async {
             completed = Some(self.save(name, consensus, keys).await?);
@@ -122,20 +121,13 @@ impl Schedule {
         };
         let outcome = tokio::select! {
             outcome = work => outcome,
-            never = self.keep_claim(consensus) => match never {},
+            never = holder.keep() => match never {},
         };
         let failure = outcome.err().map(|error| {
-            METRICS.backup_failures_total.inc();
             tracing::error!("backup failed: {error:#}");
-            Failure {
-                unix_ms: self.clock.unix_ms(),
-                replica: self.replica.clone(),
-                message: format!("{error:#}").chars().take(MESSAGE_CHARS).collect(),
-            }
+            count_failure(&error, &self.replica, self.clock.unix_ms())
         });
-        if let Err(error) = self.finish(consensus, completed, failure).await {
-            tracing::warn!("cannot record the outcome of a backup: {error:#}");
-        }
+        holder.finish(completed, failure).await;
     }
 
     async fn save(
@@ -168,42 +160,6 @@ impl Schedule {
             }
         }
         Ok(())
-    }
-
-    /// Sends heartbeats. If they do not get through, the only harm is that another replica takes a second backup.
-    async fn keep_claim(&self, consensus: &Consensus) -> Infallible {
-        loop {
-            sleep(HEARTBEAT_PERIOD).await;
-            let mut record = Record::read(consensus);
-            if record.holder.as_ref() == Some(&self.holder) {
-                record.heartbeat += 1;
-                let _ = record.write(consensus).await;
-            }
-        }
-    }
-
-    /// Records the outcome and releases the claim.
-    async fn finish(
-        &self,
-        consensus: &Consensus,
-        completed: Option<Completed>,
-        failure: Option<Failure>,
-    ) -> Result<()> {
-        for _ in 0..WRITE_ATTEMPTS {
-            let mut record = Record::read(consensus);
-            // Either an earlier attempt was committed after all, or another replica has taken over.
-            if record.holder.as_ref() != Some(&self.holder) {
-                return Ok(());
-            }
-            record.holder = None;
-            record.last = completed.clone().or(record.last);
-            record.failure = failure.clone();
-            if record.write(consensus).await.unwrap_or(false) {
-                return Ok(());
-            }
-            sleep(WRITE_RETRY_DELAY).await;
-        }
-        bail!("the cluster accepts no writes")
     }
 }
 

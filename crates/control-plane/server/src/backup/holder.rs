@@ -1,0 +1,84 @@
+//! A replica's hold on a record while it takes a backup.
+
+use std::convert::Infallible;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use kontiki_base::metrics::METRICS;
+use kontiki_consensus::Consensus;
+use tokio::time::sleep;
+
+use super::record::{Completed, Failure, Record};
+use super::timer::HOLDER_TIMEOUT;
+
+const HEARTBEAT_PERIOD: Duration = Duration::from_secs(HOLDER_TIMEOUT.as_secs() / 4);
+/// The delay after a failed write of the record. With `WRITE_ATTEMPTS`, it is long enough to outlast an election.
+pub(super) const WRITE_RETRY_DELAY: Duration = Duration::from_secs(2);
+const WRITE_ATTEMPTS: usize = 15;
+/// The longest error message that is recorded, in characters.
+const MESSAGE_CHARS: usize = 1000;
+
+pub(super) struct Holder {
+    pub(super) consensus: Consensus,
+    /// The name of the record.
+    pub(super) record: String,
+    /// The value of the record's `holder`.
+    pub(super) id: String,
+}
+
+impl Holder {
+    /// The record, unless it has been released or another replica has taken over.
+    fn read(&self) -> Option<Record> {
+        let record = Record::read_named(&self.consensus, &self.record);
+        (record.holder.as_ref() == Some(&self.id)).then_some(record)
+    }
+
+    /// Sends heartbeats. If they do not get through, the only harm is that another replica takes a second backup.
+    pub(super) async fn keep(&self) -> Infallible {
+        loop {
+            sleep(HEARTBEAT_PERIOD).await;
+            if let Some(mut record) = self.read() {
+                record.heartbeat += 1;
+                let _ = record.write(&self.consensus).await;
+            }
+        }
+    }
+
+    /// Records the outcome and releases the record.
+    pub(super) async fn finish(&self, completed: Option<Completed>, failure: Option<Failure>) {
+        if let Err(error) = self.try_finish(completed, failure).await {
+            tracing::warn!("cannot record the outcome of a backup: {error:#}");
+        }
+    }
+
+    async fn try_finish(
+        &self,
+        completed: Option<Completed>,
+        failure: Option<Failure>,
+    ) -> Result<()> {
+        for _ in 0..WRITE_ATTEMPTS {
+            // An earlier attempt may have been committed after all.
+            let Some(mut record) = self.read() else {
+                return Ok(());
+            };
+            record.holder = None;
+            record.last = completed.clone().or(record.last);
+            record.failure = failure.clone();
+            if record.write(&self.consensus).await.unwrap_or(false) {
+                return Ok(());
+            }
+            sleep(WRITE_RETRY_DELAY).await;
+        }
+        bail!("the cluster accepts no writes")
+    }
+}
+
+/// Counts a failure, and describes it for the record.
+pub(super) fn count_failure(error: &anyhow::Error, replica: &str, unix_ms: u64) -> Failure {
+    METRICS.backup_failures_total.inc();
+    Failure {
+        unix_ms,
+        replica: replica.to_owned(),
+        message: format!("{error:#}").chars().take(MESSAGE_CHARS).collect(),
+    }
+}

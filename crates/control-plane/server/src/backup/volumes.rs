@@ -1,0 +1,117 @@
+//! The replica's side of the backups of local volumes.
+//!
+//! ```text
+//! schedule ─┐
+//!           ├─▶ holds the claim's record ─▶ job ─tunnel─▶ agent
+//! endpoint ─┘                                └─▶ folder or S3
+//! ```
+//! Each claim has a replicated record like that of the snapshots. So one replica backs it up at a
+//! time, and each replica can tell whether its backups succeed.
+
+mod claims;
+mod endpoint;
+mod job;
+mod key;
+mod schedule;
+
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
+use anyhow::{Context as _, Result, anyhow};
+use kontiki_apimachinery::time;
+use kontiki_apimachinery::volumes::claim_reference;
+use kontiki_apiserver::{ApiServer, Context, Target, User, WriteOptions};
+use kontiki_base::clock::{SharedClock, SystemClock};
+use kontiki_base::resources::{EVENTS, ResourceId};
+use kontiki_base::status::Reason;
+use kontiki_consensus::Consensus;
+use kontiki_pki::ADMIN_GROUP;
+use serde_json::{Value, json};
+
+use self::claims::LocalClaim;
+use super::Schedule;
+use super::policy::VolumePolicy;
+
+pub struct VolumeBackups {
+    /// `None` if this replica has no `[backup.volumes]`. It can still report the claims' status.
+    policy: Option<VolumePolicy>,
+    /// The replica's name.
+    replica: String,
+    api: ApiServer,
+    consensus: Consensus,
+    clock: SharedClock,
+}
+
+impl VolumeBackups {
+    pub fn new(
+        schedule: Option<&Schedule>,
+        replica: &str,
+        api: &ApiServer,
+        consensus: &Consensus,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            policy: schedule.and_then(|it| it.policy.volumes.clone()),
+            replica: replica.to_owned(),
+            api: api.clone(),
+            consensus: consensus.clone(),
+            clock: SystemClock::shared(),
+        })
+    }
+
+    fn policy(&self) -> Result<&VolumePolicy> {
+        self.policy.as_ref().with_context(|| {
+            format!(
+                "the replica {} has no [backup.volumes] table; add it to the config of every \
+                 replica (docs/volume-backups.md)",
+                self.replica
+            )
+        })
+    }
+
+    /// Creates an object, unless it exists.
+    async fn create(&self, resource: &ResourceId, namespace: &str, object: Value) -> Result<()> {
+        let context = Context {
+            user: User {
+                name: "system:kontiki".into(),
+                groups: vec![ADMIN_GROUP.into()],
+                ..User::default()
+            },
+            user_agent: "kontiki".into(),
+            ..Context::default()
+        };
+        let kind = kontiki_kinds::by_resource(resource).context("unknown resource")?;
+        let target = Target {
+            kind: kind.clone(),
+            namespace: namespace.into(),
+            name: String::new(),
+            subresource: None,
+        };
+        let options = WriteOptions::default();
+        match self
+            .api
+            .create(&context, &target, object.into(), &options)
+            .await
+        {
+            Err(status) if status.reason != Reason::AlreadyExists => Err(anyhow!(status.message)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Records a warning about a claim. The same one is not repeated until its Event has expired.
+    async fn warn(&self, local: &LocalClaim, reason: &str, message: &str) {
+        let mut hasher = DefaultHasher::new();
+        message.hash(&mut hasher);
+        let now = time::rfc3339(self.clock.unix_ms() / 1000 * 1000);
+        let event = json!({
+            "apiVersion": "v1", "kind": "Event", "type": "Warning",
+            "metadata": {"name": format!("{}.{:x}", local.uid(), hasher.finish())},
+            "involvedObject": claim_reference(&local.claim),
+            "source": {"component": "volume-backup", "host": self.replica},
+            "reason": reason, "message": message,
+            "firstTimestamp": now, "lastTimestamp": now, "count": 1,
+        });
+        if let Err(error) = self.create(EVENTS, local.namespace(), event).await {
+            tracing::warn!(reason, "failed to record an event: {error:#}");
+        }
+    }
+}

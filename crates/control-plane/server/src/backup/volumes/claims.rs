@@ -1,0 +1,188 @@
+//! The claims that have a local volume, and the state of their backups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, bail};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
+use kontiki_apimachinery::time;
+use kontiki_apimachinery::volumes::{
+    DirectoryState, claim_class_name, claim_volume_name, is_reserved_for, local_source,
+};
+use kontiki_base::resources::{PERSISTENT_VOLUME_CLAIMS, PERSISTENT_VOLUMES};
+use kontiki_state::{Object, Snapshot};
+use kontiki_volume_backup::Claim;
+use kontiki_volume_backup::api::{ANNOTATION_PREFIX, ClaimStatus, MOVING_TO};
+
+use crate::backup::record::Record;
+
+/// The name of a claim's record is this and the claim's uid.
+pub(super) const RECORD_PREFIX: &str = "volume-backup-";
+const SKIP: &str = "backup.kontiki.io/skip";
+/// A backup is overdue after two intervals, as a snapshot is, and this allowance for its duration.
+const OVERDUE_ALLOWANCE: Duration = Duration::from_secs(10 * 60);
+
+#[derive(Clone)]
+pub(super) struct LocalClaim {
+    pub(super) claim: Arc<PersistentVolumeClaim>,
+    volume: Arc<PersistentVolume>,
+    pub(super) node: String,
+    pub(super) handle: String,
+}
+
+impl LocalClaim {
+    pub(super) fn all(snapshot: &Snapshot) -> Vec<Self> {
+        snapshot
+            .list(PERSISTENT_VOLUME_CLAIMS, None, None)
+            .filter_map(|claim| Self::of(snapshot, &claim))
+            .collect()
+    }
+
+    pub(super) fn find(snapshot: &Snapshot, namespace: &str, name: &str) -> Option<Self> {
+        let claim = snapshot.find(PERSISTENT_VOLUME_CLAIMS, namespace, name)?;
+        Self::of(snapshot, &claim)
+    }
+
+    fn of(snapshot: &Snapshot, claim: &Object) -> Option<Self> {
+        let claim = claim.typed::<PersistentVolumeClaim>().ok()?;
+        let volume = snapshot.find(PERSISTENT_VOLUMES, "", claim_volume_name(&claim))?;
+        let volume = volume.typed::<PersistentVolume>().ok()?;
+        let (node, handle) = local_source(&volume)?;
+        let (node, handle) = (node.to_owned(), handle.to_owned());
+        is_reserved_for(&volume, &claim).then_some(Self {
+            claim,
+            volume,
+            node,
+            handle,
+        })
+    }
+
+    pub(super) fn namespace(&self) -> &str {
+        self.claim.metadata.namespace.as_deref().unwrap_or("")
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.claim.metadata.name.as_deref().unwrap_or("")
+    }
+
+    pub(super) fn uid(&self) -> &str {
+        self.claim.metadata.uid.as_deref().unwrap_or("")
+    }
+
+    pub(super) fn record_name(&self) -> String {
+        format!("{RECORD_PREFIX}{}", self.uid())
+    }
+
+    /// Whether the schedule covers the claim. That of an ephemeral volume ends with its pod.
+    pub(super) fn is_scheduled(&self) -> bool {
+        let metadata = &self.claim.metadata;
+        let skip = metadata.annotations.as_ref().and_then(|it| it.get(SKIP));
+        let mut owners = metadata.owner_references.iter().flatten();
+        skip.is_none_or(|value| value != "true") && !owners.any(|owner| owner.kind == "Pod")
+    }
+
+    /// Whether the directory has been created and is not being moved.
+    pub(super) fn is_settled(&self) -> bool {
+        let annotations = self.volume.metadata.annotations.as_ref();
+        DirectoryState::of(&self.volume) != DirectoryState::Pending
+            && !annotations.is_some_and(|it| it.contains_key(MOVING_TO))
+    }
+
+    pub(super) fn created_unix_ms(&self) -> u64 {
+        let created = self.claim.metadata.creation_timestamp.as_ref();
+        created.map_or(0, time::unix_ms)
+    }
+
+    /// Fails for an annotation that would otherwise be ignored, such as a hook on the claim.
+    pub(super) fn check_annotations(&self) -> Result<()> {
+        for (key, value) in self.claim.metadata.annotations.iter().flatten() {
+            if key == SKIP && !matches!(value.as_str(), "true" | "false") {
+                bail!("the claim's annotation {SKIP} must be \"true\" or \"false\"");
+            }
+            if key != SKIP && key.starts_with(ANNOTATION_PREFIX) {
+                bail!("{key} is not an annotation of claims; hooks belong on the pod");
+            }
+        }
+        Ok(())
+    }
+
+    /// The description that is stored with each backup.
+    pub(super) fn describe(&self) -> Claim {
+        let spec = self.claim.spec.clone().unwrap_or_default();
+        let storage = spec.resources.and_then(|it| it.requests?.remove("storage"));
+        Claim {
+            namespace: self.namespace().to_owned(),
+            name: self.name().to_owned(),
+            uid: self.uid().to_owned(),
+            labels: self.claim.metadata.labels.clone().unwrap_or_default(),
+            storage_class: claim_class_name(&self.claim).to_owned(),
+            access_modes: spec.access_modes.unwrap_or_default(),
+            storage: storage.map_or_else(String::new, |it| it.0),
+        }
+    }
+
+    pub(super) fn status(&self, record: Record, interval: Duration, now_ms: u64) -> ClaimStatus {
+        let since = |unix_ms| Duration::from_millis(now_ms.saturating_sub(unix_ms));
+        let age = record.last.map(|last| since(last.unix_ms));
+        let waited = age.unwrap_or_else(|| since(self.created_unix_ms()));
+        ClaimStatus {
+            claim: format!("{}/{}", self.namespace(), self.name()),
+            node: self.node.clone(),
+            age_seconds: age.map(|age| age.as_secs()),
+            is_overdue: waited > 2 * interval + OVERDUE_ALLOWANCE,
+            error: record.failure.map(|failure| failure.message),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::backup::record::Completed;
+
+    fn claim(metadata: Value) -> LocalClaim {
+        LocalClaim {
+            claim: Arc::new(serde_json::from_value(json!({"metadata": metadata})).unwrap()),
+            volume: Arc::default(),
+            node: "node".into(),
+            handle: "handle".into(),
+        }
+    }
+
+    #[test]
+    fn claim_is_overdue_by_its_last_backup_or_its_creation() {
+        const HOUR_MS: u64 = 3_600_000;
+        let local = claim(json!({"creationTimestamp": time::rfc3339(HOUR_MS)}));
+        let is_overdue = |last_hour: Option<u64>, hour: u64| {
+            let last = last_hour.map(|hour| Completed {
+                unix_ms: hour * HOUR_MS,
+                ..Completed::default()
+            });
+            let record = Record {
+                last,
+                ..Record::default()
+            };
+            let interval = Duration::from_millis(HOUR_MS);
+            local.status(record, interval, hour * HOUR_MS).is_overdue
+        };
+        assert!(!is_overdue(None, 3) && is_overdue(None, 4));
+        assert!(!is_overdue(Some(5), 7) && is_overdue(Some(5), 8));
+    }
+
+    #[test]
+    fn only_an_exact_annotation_or_a_pod_as_owner_skips_a_claim() {
+        let annotated = |key: &str, value: &str| claim(json!({"annotations": {key: value}}));
+        assert!(!annotated(SKIP, "true").is_scheduled());
+        assert!(annotated(SKIP, "false").check_annotations().is_ok());
+        for mistaken in [
+            annotated(SKIP, "yes"),
+            annotated("backup.kontiki.io/before", "sync"),
+        ] {
+            assert!(mistaken.is_scheduled() && mistaken.check_annotations().is_err());
+        }
+        let owner = json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u"});
+        assert!(!claim(json!({"ownerReferences": [owner]})).is_scheduled());
+    }
+}

@@ -1,0 +1,152 @@
+//! Has an agent back up or restore a volume, and records the outcome of a backup.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, anyhow, bail};
+use axum::body::Body;
+use http::StatusCode;
+use http::header::{CONNECTION, HOST, UPGRADE};
+use hyper_util::rt::TokioIo;
+use kontiki_apiserver::{NodeRequest, TunnelIo};
+use kontiki_base::task::TaskKind;
+use kontiki_pki::random_hex;
+use kontiki_volume_backup::api::RestoreRequest;
+use kontiki_volume_backup::protocol::{self, Action, Connection, Job, Outcome};
+use kontiki_volume_backup::{Backup, StoredFiles};
+use tokio::time::timeout;
+
+use super::{LocalClaim, VolumeBackups};
+use crate::backup::holder::{Holder, count_failure};
+use crate::backup::record::{Completed, Record};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
+/// The time limit of a backup or a restore, however lively its node is.
+const JOB_TIMEOUT_HOURS: u64 = 24;
+
+impl VolumeBackups {
+    /// Returns `None` if the record has changed since it was read.
+    pub(super) async fn hold(&self, mut record: Record) -> Result<Option<Holder>> {
+        let holder = Holder {
+            consensus: self.consensus.clone(),
+            record: record.name.clone(),
+            id: random_hex(8),
+        };
+        record.number += 1;
+        record.holder = Some(holder.id.clone());
+        Ok(record.write(&self.consensus).await?.then_some(holder))
+    }
+
+    /// Backs up a claim whose record is held, and releases the record.
+    pub(super) async fn back_up(
+        &self,
+        local: &LocalClaim,
+        holder: Holder,
+        is_final: bool,
+    ) -> Result<Backup> {
+        let unix_ms = self.clock.unix_ms();
+        let outcome = tokio::select! {
+            outcome = self.order_backup(local, is_final) => outcome,
+            never = holder.keep() => match never {},
+        };
+        let outcome = outcome.unwrap_or_else(|error| Err(error).into());
+        let completed = outcome.backup.as_ref().map(|backup| Completed {
+            unix_ms,
+            replica: self.replica.clone(),
+            location: String::new(),
+            size_bytes: backup.size_bytes,
+        });
+        let (namespace, claim) = (local.namespace(), local.name());
+        let result = into_result(outcome);
+        let mut failure = None;
+        match &result {
+            Ok(Backup { added_bytes, .. }) => {
+                tracing::info!(namespace, claim, added_bytes, "backed up a volume");
+            }
+            Err(error) => {
+                let counted =
+                    failure.insert(count_failure(error, &self.replica, self.clock.unix_ms()));
+                tracing::error!(
+                    namespace,
+                    claim,
+                    "volume backup failed: {}",
+                    counted.message
+                );
+                self.warn(local, "BackupFailed", &counted.message).await;
+            }
+        }
+        holder.finish(completed, failure).await;
+        result
+    }
+
+    async fn order_backup(&self, local: &LocalClaim, is_final: bool) -> Result<Outcome> {
+        local.check_annotations()?;
+        let (policy, key) = (self.policy()?, self.key().await?);
+        key.store_copy(policy).await?;
+        let (files, password) = key.repository(policy, local.namespace(), local.name());
+        let job = Job {
+            password,
+            handle: local.handle.clone(),
+            action: Action::BackUp {
+                cluster: self.consensus.cluster_id().to_owned(),
+                claim: local.describe(),
+                keep: policy.keep,
+                is_final,
+            },
+        };
+        self.run_on(&local.node, &job, &files).await
+    }
+
+    pub(super) async fn restore(
+        &self,
+        namespace: &str,
+        name: &str,
+        request: RestoreRequest,
+    ) -> Result<Backup> {
+        let policy = self.policy()?;
+        let (files, password) = self.key().await?.repository(policy, namespace, name);
+        let job = Job {
+            password,
+            handle: request.handle,
+            action: Action::Restore { id: request.id },
+        };
+        into_result(self.run_on(&request.node, &job, &files).await?)
+    }
+
+    async fn run_on(&self, node: &str, job: &Job, files: &StoredFiles) -> Result<Outcome> {
+        let connected = timeout(CONNECT_TIMEOUT, self.connect(node)).await;
+        let connection = connected
+            .unwrap_or_else(|_| Err(anyhow!("it does not respond")))
+            .with_context(|| format!("cannot use node {node}"))?;
+        let limit = Duration::from_secs(JOB_TIMEOUT_HOURS * 3600);
+        let served = timeout(limit, protocol::serve(connection, job, files)).await;
+        served.with_context(|| format!("the job was cancelled after {JOB_TIMEOUT_HOURS} hours"))?
+    }
+
+    async fn connect(&self, node: &str) -> Result<impl Connection + use<>> {
+        let opening = (self.api.options().node_tunnel).open(node, None, NodeRequest::Http);
+        let tunnel = TunnelIo::from(opening.await.map_err(|status| anyhow!(status.message))?);
+        let request = http::Request::post(protocol::PATH)
+            .header(HOST, "localhost")
+            .header(CONNECTION, "Upgrade")
+            .header(UPGRADE, protocol::UPGRADE)
+            .body(Body::empty())?;
+        let response = kontiki_rest::send_http1(tunnel, request, TaskKind::Connection).await?;
+        match response.status() {
+            StatusCode::SWITCHING_PROTOCOLS => {
+                Ok(TokioIo::new(hyper::upgrade::on(response).await?))
+            }
+            StatusCode::METHOD_NOT_ALLOWED => {
+                bail!("its agent is too old; upgrade it with `kontiki upgrade`")
+            }
+            other => bail!("its agent responded with {other}"),
+        }
+    }
+}
+
+fn into_result(outcome: Outcome) -> Result<Backup> {
+    match (outcome.backup, outcome.error) {
+        (Some(backup), None) => Ok(backup),
+        (Some(_), Some(error)) => bail!("the backup was saved, but {error}"),
+        (None, error) => bail!(error.unwrap_or_else(|| "the node reported no outcome".into())),
+    }
+}

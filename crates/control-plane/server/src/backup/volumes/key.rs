@@ -1,0 +1,86 @@
+//! The cluster's key for the backups of volumes, from which each repository's password follows.
+//!
+//! It is a Secret, so that it is encrypted at rest and part of snapshots. The newest snapshot can be
+//! older than the key, so the destination also gets a copy that is encrypted to the recipients.
+
+use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
+use k8s_openapi::api::core::v1::Secret;
+use kontiki_base::resources::SECRETS;
+use kontiki_pki::random_hex;
+use kontiki_volume_backup::{Password, StoredFiles};
+use serde_json::{Value, json};
+
+use super::VolumeBackups;
+use crate::backup::policy::VolumePolicy;
+
+const NAMESPACE: &str = "kube-system";
+const NAME: &str = "kontiki-volume-backups";
+
+pub(super) struct Key {
+    /// Names the folder of the repositories, so that clusters can share a destination.
+    id: String,
+    secret: String,
+}
+
+impl Key {
+    /// The files and the password of a claim's repository.
+    pub(super) fn repository(
+        &self,
+        policy: &VolumePolicy,
+        namespace: &str,
+        name: &str,
+    ) -> (StoredFiles, Password) {
+        let path = format!("volumes/{}/{namespace}/{name}", self.id);
+        let password = Password::derive(&self.secret, &path);
+        let store = policy.store.clone();
+        (StoredFiles { store, path }, password)
+    }
+
+    pub(super) async fn store_copy(&self, policy: &VolumePolicy) -> Result<()> {
+        let (plain, mut encrypted) = (Bytes::from(self.manifest().to_string()), Vec::new());
+        (policy.recipients).write(std::iter::once(Ok(plain)), &mut encrypted)?;
+        let name = format!("volumes/{}/key.age", self.id);
+        policy.store.put_bytes(&name, encrypted.into()).await?;
+        Ok(())
+    }
+
+    fn manifest(&self) -> Value {
+        json!({
+            "apiVersion": "v1", "kind": "Secret", "immutable": true,
+            "metadata": {"namespace": NAMESPACE, "name": NAME},
+            "stringData": {"id": self.id, "key": self.secret},
+        })
+    }
+}
+
+impl VolumeBackups {
+    /// The key, which is generated if the cluster has none.
+    pub(super) async fn key(&self) -> Result<Key> {
+        let find = || (self.consensus.store().snapshot()).find(SECRETS, NAMESPACE, NAME);
+        let unusable = || format!("cannot use the Secret {NAMESPACE}/{NAME}");
+        if find().is_none() {
+            let (id, secret) = (random_hex(6), random_hex(32));
+            let creating = self.create(SECRETS, NAMESPACE, Key { id, secret }.manifest());
+            creating.await.with_context(unusable)?;
+            // Another replica may have been faster.
+            self.consensus.read_barrier().await?;
+        }
+        let stored = find().with_context(unusable)?.typed::<Secret>()?;
+        let field = |name: &str| {
+            let value = stored.data.as_ref().and_then(|data| data.get(name));
+            let text = value.map_or("".into(), |it| String::from_utf8_lossy(&it.0));
+            let text = text.trim();
+            ensure!(
+                !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit()),
+                "{}: `{name}` must be hexadecimal",
+                unusable()
+            );
+            Ok(text.to_owned())
+        };
+        Ok(Key {
+            id: field("id")?,
+            secret: field("key")?,
+        })
+    }
+}

@@ -1,0 +1,144 @@
+//! Starts the backups that are due. Every replica with `[backup.volumes]` runs this loop, and they
+//! race for each claim's record.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kontiki_base::resources::PERSISTENT_VOLUME_CLAIMS;
+use kontiki_replication::Lane;
+use kontiki_state::command::CONFIGURATION;
+use tokio::time::{sleep, timeout};
+
+use super::claims::RECORD_PREFIX;
+use super::{LocalClaim, VolumeBackups};
+use crate::backup::holder::WRITE_RETRY_DELAY;
+use crate::backup::record::Record;
+use crate::backup::timer::Timer;
+use crate::setting;
+
+const POLL_PERIOD: Duration = Duration::from_secs(2);
+/// How many backups a replica runs at a time. Each namespace gets only one of these places, so that
+/// its slow hooks or large volumes do not hold up the others.
+const CONCURRENT_BACKUPS: usize = 4;
+/// A new claim's pod has this long to start before the first backup, unless the interval is shorter.
+const FIRST_BACKUP_DELAY: Duration = Duration::from_secs(60);
+const REVIEW_PERIOD: Duration = Duration::from_secs(60);
+
+impl VolumeBackups {
+    /// Runs until it is aborted, unless this replica backs up no volumes.
+    pub async fn run(self: Arc<Self>) {
+        let Some(policy) = &self.policy else {
+            return;
+        };
+        while self.consensus.read_barrier().await.is_err() {
+            sleep(WRITE_RETRY_DELAY).await;
+        }
+        // The earlier the key exists, the more snapshots contain it. A backup reports the error.
+        let _ = self.key().await;
+        tokio::join!(
+            self.take_backups(policy.interval),
+            self.review(policy.interval)
+        );
+    }
+
+    async fn take_backups(&self, interval: Duration) {
+        let mut timers = BTreeMap::new();
+        let (mut running, mut busy_namespaces) = (FuturesUnordered::new(), BTreeSet::new());
+        loop {
+            for (local, record) in self.due(interval, &mut timers) {
+                let namespace = local.namespace().to_owned();
+                if running.len() < CONCURRENT_BACKUPS && busy_namespaces.insert(namespace.clone()) {
+                    running.push(async move {
+                        self.attempt(&local, record).await;
+                        namespace
+                    });
+                }
+            }
+            match timeout(POLL_PERIOD, running.next()).await {
+                Ok(Some(namespace)) => drop(busy_namespaces.remove(&namespace)),
+                Ok(None) => sleep(POLL_PERIOD).await,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// The claims that are due. The one whose last attempt is the oldest comes first.
+    fn due(
+        &self,
+        interval: Duration,
+        timers: &mut BTreeMap<String, Timer>,
+    ) -> Vec<(LocalClaim, Record)> {
+        let (clock, mut earlier, mut due) = (&*self.clock, std::mem::take(timers), Vec::new());
+        for local in LocalClaim::all(&self.consensus.store().snapshot()) {
+            let age = Duration::from_millis(clock.unix_ms().abs_diff(local.created_unix_ms()));
+            if !local.is_scheduled() || age < FIRST_BACKUP_DELAY.min(interval) {
+                continue;
+            }
+            let record = Record::read_named(&self.consensus, &local.record_name());
+            // Each backup has its own holder id, so the timer treats all holders alike.
+            let new = || {
+                Timer::new(
+                    interval,
+                    self.replica.clone(),
+                    String::new(),
+                    record.clone(),
+                    clock,
+                )
+            };
+            let mut timer = earlier.remove(local.uid()).unwrap_or_else(new);
+            let is_due = timer.is_due(&record, clock) && local.is_settled();
+            timers.insert(local.uid().to_owned(), timer);
+            if is_due {
+                due.push((local, record));
+            }
+        }
+        due.sort_by_key(|(_, record)| record.revision);
+        due
+    }
+
+    async fn attempt(&self, local: &LocalClaim, record: Record) {
+        match self.hold(record).await {
+            // The backup reports its own failure.
+            Ok(Some(holder)) => drop(self.back_up(local, holder, false).await),
+            Ok(None) => sleep(POLL_PERIOD).await,
+            Err(error) => {
+                tracing::debug!("a volume backup is due but cannot start: {error:#}");
+                sleep(WRITE_RETRY_DELAY).await;
+            }
+        }
+    }
+
+    async fn review(&self, interval: Duration) {
+        loop {
+            sleep(REVIEW_PERIOD).await;
+            self.remove_records_of_deleted_claims().await;
+            for local in LocalClaim::all(&self.consensus.store().snapshot()) {
+                let record = Record::read_named(&self.consensus, &local.record_name());
+                let status = local.status(record, interval, self.clock.unix_ms());
+                if local.is_scheduled() && status.is_overdue {
+                    let message = "the volume has not been backed up for more than two intervals";
+                    self.warn(&local, "BackupOverdue", message).await;
+                }
+            }
+        }
+    }
+
+    /// Only the records go. The backups stay at the destination.
+    async fn remove_records_of_deleted_claims(&self) {
+        let snapshot = self.consensus.store().snapshot();
+        let claims = snapshot.list(PERSISTENT_VOLUME_CLAIMS, None, None);
+        let uids: BTreeSet<_> = claims.map(|claim| claim.header.uid.clone()).collect();
+        let records: Vec<_> = snapshot.list(CONFIGURATION, None, None).collect();
+        for record in records {
+            let uid = record.key.name.strip_prefix(RECORD_PREFIX);
+            if uid.is_some_and(|uid| !uids.contains(uid)) {
+                let removal = setting::removal(&record.key.name, record.revision);
+                // The next review tries again.
+                let _ = self.consensus.propose(removal, Lane::System).await;
+            }
+        }
+    }
+}
