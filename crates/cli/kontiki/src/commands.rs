@@ -109,7 +109,7 @@ enum Command {
     Encryption(encryption::Args),
     /// Copy images to nodes without a registry
     Image(image::Args),
-    /// List, adopt and delete the directories of local volumes
+    /// List, back up, restore and move local volumes
     Volume(volume::Args),
     /// Show, renew and revoke certificates, and rotate the certificate authorities
     Certificates(certificates::Args),

@@ -108,6 +108,12 @@ const EXAMPLES: &[(&str, &str)] = &[
         "volume adopt pvc-1234 --node n1 --claim shop/db",
         "use a directory whose volume is gone",
     ),
+    ("volume backups shop/db", "the backups of a claim"),
+    (
+        "volume restore shop/db --to shop/copy",
+        "restore beside the original",
+    ),
+    ("volume move shop/db --node n2", "move it to another node"),
     ("explain deployment/web", "why its pods do not run"),
     ("explain service/web", "why it has no endpoints"),
     (

@@ -1,7 +1,12 @@
-//! `kontiki volume`: manages the directories that hold local volumes.
+//! `kontiki volume`: manages the directories that hold local volumes, and their backups.
 
 mod adopt;
+pub mod backups;
+mod claim;
 pub mod inventory;
+mod pods;
+mod relocate;
+mod restore;
 
 use anyhow::{Context as _, Result, bail};
 use clap::Subcommand;
@@ -29,6 +34,16 @@ enum Action {
     Adopt(adopt::Args),
     /// Delete a directory that no volume refers to, with all its files
     Delete(Orphan),
+    /// Back up a claim now
+    Backup(backups::ClaimArgs),
+    /// List the backups of a claim, or the last backup of each claim
+    Backups(backups::ListArgs),
+    /// Restore a claim from a backup, on any node
+    Restore(restore::Args),
+    /// Move a claim's volume to another node, and restart its pods there
+    Move(relocate::Args),
+    /// Print the password with which restic opens a claim's backups
+    Password(backups::ClaimArgs),
 }
 
 #[derive(Debug, clap::Args)]
@@ -83,6 +98,11 @@ pub async fn run(args: Args) -> Result<()> {
         Action::List(args) => list(args).await,
         Action::Adopt(args) => adopt::run(args).await,
         Action::Delete(args) => delete(args).await,
+        Action::Backup(args) => backups::back_up(args).await,
+        Action::Backups(args) => backups::list(args).await,
+        Action::Restore(args) => restore::run(args).await,
+        Action::Move(args) => relocate::run(args).await,
+        Action::Password(args) => backups::password(args).await,
     }
 }
 

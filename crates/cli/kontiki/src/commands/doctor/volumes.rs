@@ -1,9 +1,11 @@
-//! The check of local volumes: directories without a volume, and volumes without their directory.
+//! The checks of local volumes: directories without a volume, volumes without their directory, and
+//! backups that fail.
 
 use kontiki_apimachinery::volumes::DIRECTORY_STATE;
 use kontiki_client::api::ApiClient;
 
 use super::report::{Report, counted, in_time};
+use crate::commands::volume::backups;
 use crate::commands::volume::inventory::{Directory, Inventory, Status};
 
 const CHECK: &str = "volumes";
@@ -31,6 +33,31 @@ pub async fn check(report: &mut Report, client: &ApiClient) {
     }
 }
 
+/// Reports nothing for a cluster that backs up no volumes.
+pub async fn check_backups(report: &mut Report, client: &ApiClient) {
+    const CHECK: &str = "volume-backup";
+    let statuses = match in_time(backups::statuses(client)).await {
+        Ok(statuses) => statuses,
+        Err(error) => return report.skip(CHECK, &error),
+    };
+    let n_before = report.findings.len();
+    for status in &statuses {
+        let (claim, last) = (&status.claim, backups::last_backup(status));
+        let remedy = format!("`kontiki volume backup {claim}` tries again now");
+        if let Some(cause) = &status.error {
+            let message = format!("the backup of {claim} failed (last: {last}): {cause}");
+            report.error(CHECK, message, remedy);
+        } else if status.is_overdue {
+            let message = format!("the backup of {claim} is overdue (last: {last})");
+            report.warn(CHECK, message, remedy);
+        }
+    }
+    if report.findings.len() == n_before && !statuses.is_empty() {
+        let claims = counted(statuses.len(), "claim");
+        report.ok(CHECK, format!("{claims}, none failed or overdue"));
+    }
+}
+
 fn check_directory(report: &mut Report, directory: &Directory) {
     let Directory { node, name, .. } = directory;
     let claim = directory.claim.as_deref().unwrap_or("unknown");
@@ -46,7 +73,7 @@ fn check_directory(report: &mut Report, directory: &Directory) {
             CHECK,
             format!("the directory of the volume {volume} is missing on {node} (claim: {claim})"),
             format!(
-                "mount its disk or restore it from a backup; to start empty, run `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
+                "mount its disk, or run `kontiki volume restore {claim}`; to start empty, run `kubectl annotate pv {volume} {DIRECTORY_STATE}-`"
             ),
         ),
         _ => {}

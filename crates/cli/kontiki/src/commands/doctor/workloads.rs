@@ -50,6 +50,7 @@ pub async fn check(report: &mut Report, config: &ClientConfig) {
         report.ok("pods", format!("{}, none in trouble", counted(n, "pod")));
     }
     super::volumes::check(report, &client).await;
+    super::volumes::check_backups(report, &client).await;
 }
 
 /// Checks all objects of a resource. Returns their number if there were no findings.

@@ -1,0 +1,165 @@
+//! `kontiki volume backup`, `backups` and `password`, and the requests to the replica that serves
+//! the backups of volumes.
+
+use anyhow::{Result, bail};
+use kontiki_apimachinery::time;
+use kontiki_client::api::ApiClient;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
+use kontiki_volume_backup::api::{BackupRequest, ClaimStatus, Listing, PATH, Reply};
+use kontiki_volume_backup::{Backup, Password};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use super::claim::ClaimName;
+use crate::format::FormatArgs;
+
+/// As many digits of an id as restic shows.
+const SHORT_ID_CHARS: usize = 8;
+
+#[derive(Debug, clap::Args)]
+pub struct ClaimArgs {
+    /// The claim
+    #[arg(value_name = "NAMESPACE/NAME")]
+    pub claim: ClaimName,
+    #[command(flatten)]
+    pub kubeconfig: KubeconfigArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ListArgs {
+    /// The claim, which may have been deleted [default: show the last backup of each claim]
+    #[arg(value_name = "NAMESPACE/NAME")]
+    claim: Option<ClaimName>,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub async fn back_up(args: ClaimArgs) -> Result<()> {
+    let client = args.kubeconfig.api_client().await?;
+    let backup: Backup = order(&client, &args.claim, "backup", &BackupRequest::default()).await?;
+    let (size, added) = (
+        output::size(backup.size_bytes),
+        output::size(backup.added_bytes),
+    );
+    let (claim, id) = (&args.claim, short_id(&backup));
+    println!("Backed up {claim} as {id}: {size} of files, {added} added to the repository.");
+    warn_if_inconsistent(&backup);
+    Ok(())
+}
+
+pub async fn password(args: ClaimArgs) -> Result<()> {
+    let client = args.kubeconfig.api_client().await?;
+    let password: Password = order(&client, &args.claim, "password", &()).await?;
+    println!("{}", password.expose());
+    Ok(())
+}
+
+pub async fn list(args: ListArgs) -> Result<()> {
+    let client = args.kubeconfig.api_client().await?;
+    let Some(claim) = &args.claim else {
+        return print_statuses(&statuses(&client).await?, args.format);
+    };
+    let listing = listing(&client, claim).await?;
+    if args.format.is_document() {
+        return args.format.print(&json!(listing));
+    }
+    println!("repository {}", listing.repository);
+    let row = |backup: &Backup| {
+        vec![
+            short_id(backup).to_owned(),
+            taken_at(backup),
+            backup.node.clone(),
+            output::size(backup.size_bytes),
+            output::size(backup.added_bytes),
+            if backup.is_consistent { "no" } else { "yes" }.to_owned(),
+        ]
+    };
+    let rows: Vec<_> = listing.backups.iter().map(row).collect();
+    output::table(&["ID", "TIME", "NODE", "SIZE", "ADDED", "CHANGING"], &rows);
+    Ok(())
+}
+
+fn print_statuses(statuses: &[ClaimStatus], format: FormatArgs) -> Result<()> {
+    if format.is_document() {
+        return format.print(&json!({"claims": statuses}));
+    }
+    if statuses.is_empty() {
+        println!("No claim has scheduled backups.");
+        return Ok(());
+    }
+    let row = |status: &ClaimStatus| {
+        let state = match &status.error {
+            Some(error) => format!("failed: {}", output::single_line(error)),
+            None if status.is_overdue => "overdue".to_owned(),
+            None if status.age_seconds.is_none() => "pending".to_owned(),
+            None => "ok".to_owned(),
+        };
+        vec![
+            status.claim.clone(),
+            status.node.clone(),
+            last_backup(status),
+            state,
+        ]
+    };
+    let rows: Vec<_> = statuses.iter().map(row).collect();
+    output::table(&["CLAIM", "NODE", "LAST BACKUP", "STATUS"], &rows);
+    Ok(())
+}
+
+pub fn last_backup(status: &ClaimStatus) -> String {
+    let ago = |age_s: u64| format!("{} ago", time::human_since(0, age_s.saturating_mul(1000)));
+    status.age_seconds.map_or_else(|| "none".to_owned(), ago)
+}
+
+pub fn short_id(backup: &Backup) -> &str {
+    backup.id.get(..SHORT_ID_CHARS).unwrap_or(&backup.id)
+}
+
+pub fn taken_at(backup: &Backup) -> String {
+    time::rfc3339(backup.unix_ms / 1000 * 1000)
+}
+
+pub fn warn_if_inconsistent(backup: &Backup) {
+    if !backup.is_consistent {
+        output::warn(
+            "files changed while this backup was taken, so they may not fit together; a database needs a hook \
+             (docs/volume-backups.md)",
+        );
+    }
+}
+
+pub async fn statuses(client: &ApiClient) -> Result<Vec<ClaimStatus>> {
+    read_reply(client.get(PATH).await?)
+}
+
+pub async fn listing(client: &ApiClient, claim: &ClaimName) -> Result<Listing> {
+    read_reply(client.get(&format!("{PATH}/{claim}")).await?)
+}
+
+/// Orders an action, and waits for its end.
+pub async fn order<T: DeserializeOwned>(
+    client: &ApiClient,
+    claim: &ClaimName,
+    action: &str,
+    request: &impl Serialize,
+) -> Result<T> {
+    let (path, body) = (
+        format!("{PATH}/{claim}/{action}"),
+        serde_json::to_vec(request)?,
+    );
+    read_reply(client.send_with("POST", &path, &[], body.into()).await?)
+}
+
+fn read_reply<T: DeserializeOwned>(response: kontiki_client::https::Response) -> Result<T> {
+    if response.code == 404 {
+        bail!("the replica is too old to back up volumes; upgrade it with `kontiki upgrade`");
+    }
+    match serde_json::from_value(response.json()?)? {
+        Reply::Result(result) => Ok(result),
+        Reply::Error(message) => bail!(message),
+    }
+}

@@ -1,0 +1,262 @@
+//! A claim as the commands see it, and how it gets a directory as its volume.
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Context as _, Result, ensure};
+use http::header::CONTENT_TYPE;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim};
+use kontiki_apimachinery::names::{dns1123_label, dns1123_subdomain};
+use kontiki_apimachinery::volumes::{
+    DIRECTORY_STATE, DirectoryState, LOCAL_PATH_CLASS, claim_volume_name, is_reserved_for,
+    local_source, local_volume,
+};
+use kontiki_client::api::ApiClient;
+use kontiki_client::json::true_condition;
+use kontiki_volume_backup::Claim as Description;
+use kontiki_volume_backup::api::MOVING_TO;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::post;
+
+/// The size that a new claim requests by default. It does not limit the directory.
+const NOMINAL_SIZE: &str = "1Gi";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
+
+#[derive(Debug, Clone)]
+pub struct ClaimName {
+    pub namespace: String,
+    pub name: String,
+}
+
+impl FromStr for ClaimName {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let (namespace, name) = text
+            .split_once('/')
+            .filter(|(ns, name)| dns1123_label(ns).is_empty() && dns1123_subdomain(name).is_empty())
+            .with_context(|| format!("{text:?} is not a claim's NAMESPACE/NAME"))?;
+        Ok(Self {
+            namespace: namespace.to_owned(),
+            name: name.to_owned(),
+        })
+    }
+}
+
+impl fmt::Display for ClaimName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// A claim and its volume. Neither has to exist.
+pub struct Claim {
+    pub name: ClaimName,
+    pub object: Option<PersistentVolumeClaim>,
+    pub volume: Option<PersistentVolume>,
+}
+
+impl Claim {
+    pub async fn read(client: &ApiClient, name: &ClaimName) -> Result<Self> {
+        let mut claim = Self {
+            name: name.clone(),
+            object: None,
+            volume: None,
+        };
+        claim.object = get(client, &format!("{}/{}", claim.collection(), name.name)).await?;
+        if !claim.volume_name().is_empty() {
+            claim.volume = get(client, &claim.volume_path()).await?;
+        }
+        Ok(claim)
+    }
+
+    fn collection(&self) -> String {
+        let namespace = &self.name.namespace;
+        format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims")
+    }
+
+    /// Empty if the claim names no volume.
+    pub fn volume_name(&self) -> &str {
+        self.object.as_ref().map_or("", claim_volume_name)
+    }
+
+    fn volume_path(&self) -> String {
+        format!("{VOLUMES}/{}", self.volume_name())
+    }
+
+    /// The node and the handle of the claim's directory, or `None` if it has no volume. Fails
+    /// unless the claim can get another directory.
+    pub fn directory(&self) -> Result<Option<(&str, &str)>> {
+        let (name, Some(object)) = (&self.name, &self.object) else {
+            return Ok(None);
+        };
+        ensure!(
+            object.metadata.deletion_timestamp.is_none(),
+            "the claim {name} is being deleted"
+        );
+        let mut owners = object.metadata.owner_references.iter().flatten();
+        ensure!(
+            !owners.any(|owner| owner.kind == "Pod"),
+            "the claim {name} belongs to a pod, and would be deleted with it"
+        );
+        let Some(volume) = &self.volume else {
+            return Ok(None);
+        };
+        let source = local_source(volume).filter(|_| is_reserved_for(volume, object));
+        let not_local = || format!("the claim {name} is not bound to a local volume");
+        source.with_context(not_local).map(Some)
+    }
+
+    /// Fails if [`attach`](Self::attach) would, as far as that can be known in advance.
+    pub async fn check_attach(
+        &self,
+        client: &ApiClient,
+        description: &Description,
+        node: &Node,
+        handle: &str,
+    ) -> Result<()> {
+        let claim = self.get_or_create(client, description, handle, "?dryRun=All");
+        local_volume(&claim.await?, node, handle)?;
+        Ok(())
+    }
+
+    /// Creates a volume with the policy `Retain` for a claim that has none, and the claim unless it
+    /// exists.
+    pub async fn attach(
+        &self,
+        client: &ApiClient,
+        description: &Description,
+        node: &Node,
+        handle: &str,
+    ) -> Result<()> {
+        // The claim comes first and names its volume, so that it gets no other one if this command is interrupted.
+        let claim = self.get_or_create(client, description, handle, "").await?;
+        let named = claim_volume_name(&claim);
+        let name = if named.is_empty() { handle } else { named };
+        let mut volume = serde_json::to_value(local_volume(&claim, node, handle)?)?;
+        volume["metadata"]["name"] = json!(name);
+        volume["metadata"]["annotations"][DIRECTORY_STATE] = json!(DirectoryState::CREATED);
+        volume["spec"]["persistentVolumeReclaimPolicy"] = json!("Retain");
+        let created = post(client, VOLUMES, &volume).await;
+        created.with_context(|| format!("cannot create the PersistentVolume {name}"))?;
+        Ok(())
+    }
+
+    async fn get_or_create(
+        &self,
+        client: &ApiClient,
+        description: &Description,
+        volume: &str,
+        query: &str,
+    ) -> Result<PersistentVolumeClaim> {
+        if let Some(object) = &self.object {
+            return Ok(object.clone());
+        }
+        let or =
+            |text: &str, default: &str| if text.is_empty() { default } else { text }.to_owned();
+        let mode = description
+            .access_modes
+            .first()
+            .map_or("ReadWriteOnce", String::as_str);
+        let claim = json!({
+            "apiVersion": "v1",
+            "kind": "PersistentVolumeClaim",
+            "metadata": {"name": self.name.name, "labels": description.labels},
+            "spec": {
+                "accessModes": [mode],
+                "storageClassName": or(&description.storage_class, LOCAL_PATH_CLASS),
+                "resources": {"requests": {"storage": or(&description.storage, NOMINAL_SIZE)}},
+                "volumeName": volume,
+            },
+        });
+        let created = post(client, &(self.collection() + query), &claim).await;
+        let created = created.with_context(|| format!("cannot create the claim {}", self.name))?;
+        Ok(serde_json::from_value(created)?)
+    }
+
+    pub fn volume_uid(&self) -> Option<&str> {
+        self.volume.as_ref()?.metadata.uid.as_deref()
+    }
+
+    /// Keeps pods from starting with the volume, or with `None` lets them start again.
+    pub async fn set_moving_to(&self, client: &ApiClient, node: Option<&str>) -> Result<()> {
+        let metadata = json!({"uid": self.volume_uid(), "annotations": {MOVING_TO: node}});
+        self.patch_volume(client, metadata).await?.check()
+    }
+
+    async fn patch_volume(
+        &self,
+        client: &ApiClient,
+        metadata: Value,
+    ) -> Result<kontiki_client::https::Response> {
+        let headers = [(CONTENT_TYPE, "application/merge-patch+json")];
+        let body = json!({"metadata": metadata}).to_string().into();
+        client
+            .send_with("PATCH", &self.volume_path(), &headers, body)
+            .await
+    }
+
+    /// Replaces the volume by one that differs only in its directory. The old directory stays.
+    ///
+    /// The source of a volume and the volume of a claim are immutable, so the PersistentVolume is
+    /// deleted and created again. The claim is `Lost` in between.
+    pub async fn replace_volume(
+        &self,
+        client: &ApiClient,
+        node: &Node,
+        handle: &str,
+    ) -> Result<()> {
+        let objects = self.object.as_ref().zip(self.volume.as_ref());
+        let (claim, old) = objects.context("the claim has no volume")?;
+        let mut new = local_volume(claim, node, handle)?;
+        let (mut spec, source) = (
+            old.spec.clone().unwrap_or_default(),
+            new.spec.unwrap_or_default(),
+        );
+        (spec.csi, spec.node_affinity) = (source.csi, source.node_affinity);
+        new.spec = Some(spec);
+        new.metadata.name.clone_from(&old.metadata.name);
+        new.metadata.labels.clone_from(&old.metadata.labels);
+        new.metadata.finalizers.clone_from(&old.metadata.finalizers);
+        let mut annotations = old.metadata.annotations.clone().unwrap_or_default();
+        annotations.remove(MOVING_TO);
+        annotations.insert(DIRECTORY_STATE.into(), DirectoryState::CREATED.into());
+        new.metadata.annotations = Some(annotations);
+
+        let unchanged =
+            json!({"preconditions": {"resourceVersion": old.metadata.resource_version}});
+        let path = self.volume_path();
+        let deleting = client.send_with("DELETE", &path, &[], unchanged.to_string().into());
+        deleting.await?.check()?;
+        let metadata = json!({"uid": self.volume_uid(), "finalizers": null});
+        let released = self.patch_volume(client, metadata).await?;
+        if released.code != 404 {
+            released.check()?;
+        }
+        post(client, VOLUMES, &serde_json::to_value(new)?).await?;
+        Ok(())
+    }
+}
+
+/// A node that can receive a volume.
+pub async fn ready_node(client: &ApiClient, name: &str) -> Result<Node> {
+    let node: Option<Value> = get(client, &format!("/api/v1/nodes/{name}")).await?;
+    let node = node.filter(|_| dns1123_subdomain(name).is_empty());
+    let node =
+        node.with_context(|| format!("the cluster has no node {name}; choose one with --node"))?;
+    ensure!(
+        true_condition(&node, "Ready").is_some(),
+        "node {name} is not ready; choose another one with --node"
+    );
+    Ok(serde_json::from_value(node)?)
+}
+
+pub async fn get<T: DeserializeOwned>(client: &ApiClient, path: &str) -> Result<Option<T>> {
+    let response = client.get(path).await?;
+    if response.code == 404 {
+        return Ok(None);
+    }
+    Ok(Some(serde_json::from_value(response.json()?)?))
+}

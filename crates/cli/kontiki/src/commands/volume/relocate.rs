@@ -1,0 +1,112 @@
+//! `kontiki volume move`: copies a volume to another node, by way of a backup.
+//!
+//! ```text
+//! mark the volume ─▶ stop its pods ─▶ back up ─▶ restore ─▶ replace the volume ─▶ delete the waiting pods
+//! ```
+//! The pods that controllers create meanwhile wait on the old node, because of the mark. If a step
+//! fails, the mark is removed, and they start there.
+
+use anyhow::{Context as _, Result, anyhow, ensure};
+use k8s_openapi::api::core::v1::Node;
+use kontiki_client::api::ApiClient;
+use kontiki_io::output;
+use kontiki_server::process::shutdown_signal;
+use kontiki_volume_backup::Backup;
+use kontiki_volume_backup::api::{BackupRequest, MOVING_TO};
+
+use super::backups::{self, ClaimArgs};
+use super::claim::{Claim, ClaimName, ready_node};
+use super::inventory::Status;
+use super::pods::Consumers;
+use super::restore::{new_handle, not_switched, print_old_directory, status_of, write_directory};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    claim: ClaimArgs,
+    /// The node that gets the volume
+    #[arg(long, value_name = "NAME")]
+    node: String,
+}
+
+pub async fn run(args: Args) -> Result<()> {
+    let (name, target) = (&args.claim.claim, &args.node);
+    let client = args.claim.kubeconfig.api_client().await?;
+    let claim = Claim::read(&client, name).await?;
+    let (old_node, old_handle) = claim
+        .directory()?
+        .with_context(|| format!("{name} is not a claim with a volume"))?;
+    ensure!(
+        old_node != target,
+        "the volume of {name} is already on node {target}"
+    );
+    let node = ready_node(&client, target).await?;
+    ensure!(
+        node.spec.as_ref().and_then(|it| it.unschedulable) != Some(true),
+        "node {target} is cordoned, so the claim's pods could not follow it"
+    );
+    ensure!(
+        status_of(&client, old_node, old_handle).await == Status::Present,
+        "node {old_node} is down or lacks the directory of {name}; `kontiki volume restore` uses the last backup instead"
+    );
+    let handle = new_handle();
+    claim
+        .check_attach(&client, &Default::default(), &node, &handle)
+        .await?;
+    // No pod is stopped unless the destination of backups works.
+    backups::listing(&client, name).await?;
+    Consumers::of(&client, name).await?.check_replaceable()?;
+
+    let interrupted = shutdown_signal()?;
+    claim.set_moving_to(&client, Some(target)).await?;
+    let moving = async {
+        tokio::select! {
+            copied = copy(&client, name, target, &handle) => copied?,
+            () = interrupted => return Err(anyhow!("the move was interrupted")),
+        }
+        let switched = switch(&client, &claim, &node, &handle).await;
+        switched.with_context(|| not_switched(name, target, &handle))
+    };
+    if let Err(error) = moving.await {
+        match claim.set_moving_to(&client, None).await {
+            Ok(()) => println!("The volume stays on node {old_node}."),
+            Err(error) => output::warn(&format!(
+                "cannot remove the annotation {MOVING_TO}: {error:#}"
+            )),
+        }
+        return Err(error);
+    }
+    Consumers::of(&client, name).await?.delete(&client).await?;
+    println!("The volume of {name} is on node {target}.");
+    print_old_directory(old_node, old_handle);
+    Ok(())
+}
+
+async fn copy(client: &ApiClient, name: &ClaimName, node: &str, handle: &str) -> Result<()> {
+    let pods = Consumers::of(client, name).await?;
+    pods.delete(client).await?;
+    pods.wait_until_stopped(client).await?;
+    println!("Backing up {name}.");
+    let request = BackupRequest { is_final: true };
+    let backup: Backup = backups::order(client, name, "backup", &request).await?;
+    println!(
+        "Restoring {} on node {node}.",
+        output::size(backup.size_bytes)
+    );
+    write_directory(client, name, &backup, node, handle).await
+}
+
+async fn switch(client: &ApiClient, before: &Claim, node: &Node, handle: &str) -> Result<()> {
+    let now = Claim::read(client, &before.name).await?;
+    let annotations = now
+        .volume
+        .as_ref()
+        .and_then(|it| it.metadata.annotations.as_ref());
+    // Without the mark, a pod may have written to the old directory since the backup.
+    let marked_for = annotations.and_then(|it| it.get(MOVING_TO));
+    ensure!(
+        now.volume_uid() == before.volume_uid() && marked_for == node.metadata.name.as_ref(),
+        "the move has been cancelled, or the volume has changed"
+    );
+    now.replace_volume(client, node, handle).await
+}

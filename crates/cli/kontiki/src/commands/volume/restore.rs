@@ -1,0 +1,217 @@
+//! `kontiki volume restore`: writes a backup to a new directory, and makes that the claim's volume.
+//! It deletes and overwrites no files.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use kontiki_client::api::ApiClient;
+use kontiki_client::kubeconfig::KubeconfigArgs;
+use kontiki_io::output;
+use kontiki_pki::random_hex;
+use kontiki_server::process::shutdown_signal;
+use kontiki_volume_backup::Backup;
+use kontiki_volume_backup::api::RestoreRequest;
+use serde_json::Value;
+
+use super::backups::{self, short_id, taken_at};
+use super::claim::{Claim, ClaimName, get, ready_node};
+use super::inventory::{Inventory, Status};
+use super::pods::Consumers;
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The claim, which is created if it has been deleted
+    #[arg(value_name = "NAMESPACE/NAME", required_unless_present = "missing")]
+    claim: Option<ClaimName>,
+    /// Restore every claim whose directory is missing on its node
+    #[arg(long, conflicts_with_all = ["claim", "backup", "to", "replace"])]
+    missing: bool,
+    /// The backup, as `kontiki volume backups` shows it [default: the newest]
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// The node that gets the files [default: the claim's, or else the backup's]
+    #[arg(long, value_name = "NAME")]
+    node: Option<String>,
+    /// Give the files to this claim instead
+    #[arg(long, value_name = "NAMESPACE/NAME")]
+    to: Option<ClaimName>,
+    /// Restore even if the claim has files, and restart its pods; the old directory is kept
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    kubeconfig: KubeconfigArgs,
+}
+
+pub async fn run(args: Args) -> Result<()> {
+    let client = args.kubeconfig.api_client().await?;
+    match &args.claim {
+        Some(claim) => restore(&client, &args, claim).await,
+        None => restore_missing(&client, &args).await,
+    }
+}
+
+async fn restore_missing(client: &ApiClient, args: &Args) -> Result<()> {
+    let inventory = Inventory::read(client, None).await?;
+    let (mut n_restored, mut n_failed) = (0, 0);
+    for directory in inventory.directories {
+        let (Some(name), Status::Missing | Status::Unknown) = (&directory.claim, directory.status)
+        else {
+            continue;
+        };
+        let claim = Claim::read(client, &name.parse()?).await?;
+        // A released volume still names its claim.
+        if Some(claim.volume_name()) != directory.volume.as_deref() {
+            continue;
+        }
+        match restore(client, args, &claim.name).await {
+            Ok(()) => n_restored += 1,
+            Err(error) => {
+                output::warn(&format!("{name}: {error:#}"));
+                n_failed += 1;
+            }
+        }
+    }
+    ensure!(
+        n_failed == 0,
+        "{n_failed} of {} claims were not restored",
+        n_failed + n_restored
+    );
+    if n_restored == 0 {
+        println!("No claim's directory is missing.");
+    }
+    Ok(())
+}
+
+async fn restore(client: &ApiClient, args: &Args, source: &ClaimName) -> Result<()> {
+    let listing = backups::listing(client, source).await?;
+    let backup = select(&listing.backups, args.backup.as_deref())
+        .with_context(|| format!("cannot choose a backup in {}", listing.repository))?;
+    let name = args.to.as_ref().unwrap_or(source);
+    let claim = Claim::read(client, name).await?;
+    let old = claim.directory()?;
+    let is_missing = match old {
+        Some((node, handle)) => status_of(client, node, handle).await == Status::Missing,
+        None => false,
+    };
+    if let Some((node, _)) = old.filter(|_| !is_missing && !args.replace) {
+        bail!(
+            "the claim {name} may have newer files on node {node}; restore to another claim with --to, or pass \
+             --replace, which keeps the old directory"
+        );
+    }
+    let node_name = args.node.as_deref().or(old.map(|(node, _)| node));
+    let node_name = node_name.unwrap_or(&backup.node);
+    let node = ready_node(client, node_name).await?;
+    // Pods that wait for a missing directory start as soon as it is back.
+    let in_place = old.filter(|(node, _)| is_missing && *node == node_name);
+    let handle = in_place.map_or_else(new_handle, |(_, handle)| handle.to_owned());
+    if in_place.is_none() {
+        claim
+            .check_attach(client, &backup.claim, &node, &handle)
+            .await?;
+        Consumers::of(client, name).await?.check_replaceable()?;
+    }
+    let (id, time) = (short_id(backup), taken_at(backup));
+    let size = output::size(backup.size_bytes);
+    println!("Restoring the backup {id} of {source} from {time} ({size}) on node {node_name}.");
+    backups::warn_if_inconsistent(backup);
+    write_directory(client, source, backup, node_name, &handle).await?;
+    if in_place.is_none() {
+        // From here on, Ctrl-C could leave the claim without a volume.
+        let _ignored = shutdown_signal()?;
+        let switching = async {
+            let now = Claim::read(client, name).await?;
+            ensure!(
+                now.volume_uid() == claim.volume_uid(),
+                "its volume has changed meanwhile"
+            );
+            match now.directory()? {
+                Some(_) => now.replace_volume(client, &node, &handle).await,
+                None => now.attach(client, &backup.claim, &node, &handle).await,
+            }
+        };
+        switching
+            .await
+            .with_context(|| not_switched(name, node_name, &handle))?;
+        Consumers::of(client, name).await?.delete(client).await?;
+    }
+    println!("The claim {name} has the restored files.");
+    if let Some((node, handle)) = old.filter(|_| !is_missing) {
+        print_old_directory(node, handle);
+    }
+    Ok(())
+}
+
+/// The newest backup, or the one whose id starts with `prefix`.
+fn select<'a>(backups: &'a [Backup], prefix: Option<&str>) -> Result<&'a Backup> {
+    let Some(prefix) = prefix else {
+        return backups.last().context("the claim has no backups");
+    };
+    let mut matching = backups.iter().filter(|it| it.id.starts_with(prefix));
+    match (matching.next(), matching.next()) {
+        (Some(only), None) => Ok(only),
+        (Some(_), Some(_)) => bail!("several ids start with {prefix:?}"),
+        (None, _) => {
+            bail!("no id starts with {prefix:?}; `kontiki volume backups CLAIM` shows them")
+        }
+    }
+}
+
+/// `Missing` if the Node has been deleted, and `Unknown` if it cannot be asked.
+pub async fn status_of(client: &ApiClient, node: &str, handle: &str) -> Status {
+    if let Ok(None) = get::<Value>(client, &format!("/api/v1/nodes/{node}")).await {
+        return Status::Missing;
+    }
+    let inventory = Inventory::read(client, Some(node)).await;
+    let mut directories = inventory.into_iter().flat_map(|it| it.directories);
+    let found = directories.find(|it| it.name == handle);
+    found.map_or(Status::Unknown, |it| it.status)
+}
+
+pub fn new_handle() -> String {
+    format!("pvc-{}", random_hex(8))
+}
+
+pub async fn write_directory(
+    client: &ApiClient,
+    claim: &ClaimName,
+    backup: &Backup,
+    node: &str,
+    handle: &str,
+) -> Result<()> {
+    let request = RestoreRequest {
+        id: backup.id.clone(),
+        node: node.to_owned(),
+        handle: handle.to_owned(),
+    };
+    backups::order::<Backup>(client, claim, "restore", &request).await?;
+    Ok(())
+}
+
+pub fn not_switched(claim: &ClaimName, node: &str, handle: &str) -> String {
+    format!(
+        "the files are in {handle} on node {node}, where `kontiki volume adopt` finds them, but the claim {claim} \
+         did not get them"
+    )
+}
+
+pub fn print_old_directory(node: &str, handle: &str) {
+    println!(
+        "The old directory is kept. To delete it: kontiki volume delete {handle} --node {node}"
+    );
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_the_newest_or_the_only_match() {
+        let backups = ["ab1", "ab2", "c"].map(|id| Backup {
+            id: id.into(),
+            ..Backup::default()
+        });
+        let id = |prefix| select(&backups, prefix).ok().map(|it| it.id.as_str());
+        assert_eq!([id(None), id(Some("ab1"))], [Some("c"), Some("ab1")]);
+        assert_eq!([id(Some("ab")), id(Some("d")), id(Some(""))], [None; 3]);
+        assert!(select(&[], None).is_err());
+    }
+}
