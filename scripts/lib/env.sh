@@ -208,6 +208,17 @@ need_promtool() {
     export KONTIKI_PROMTOOL=$folder/promtool
 }
 
+# PostgreSQL's programs, of which a test builds an image. Installing them creates no database and starts no server.
+need_postgresql() {
+    ! compgen -G '/usr/lib/postgresql/*/bin/postgres' >/dev/null || return 0
+    need_packages postgresql-common
+    local config=/etc/postgresql-common/createcluster.d/kontiki-tests.conf
+    mkdir -p "${config%/*}"
+    echo "create_main_cluster = false" >"$config"
+    need_packages postgresql tzdata
+    rm "$config"
+}
+
 # moto's S3 server, in a folder of its own; KONTIKI_MOTO_SERVER may name another.
 need_s3_server() {
     [ -n "${KONTIKI_MOTO_SERVER:-}" ] && return

@@ -35,4 +35,5 @@ mod run_once;
 mod runtime_class;
 mod streams;
 mod upgrade;
+mod volume_backups;
 mod workload;
