@@ -36,4 +36,5 @@ mod run_once;
 mod runtime_class;
 mod streams;
 mod upgrade;
+mod volume_backups;
 mod workload;
