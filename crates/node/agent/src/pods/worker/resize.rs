@@ -63,6 +63,13 @@ impl Worker {
         };
         let (old, restarts) = (&self.pod, &mut self.state.restarts);
         restarts.retain(|name, _| causes(old, name) == causes(&pod, name));
+        // Downward API volumes show these fields.
+        if old.metadata.labels != pod.metadata.labels
+            || old.metadata.annotations != pod.metadata.annotations
+            || !has_same_resources(old, &pod)
+        {
+            self.volumes.changed();
+        }
         self.pod = pod;
     }
 

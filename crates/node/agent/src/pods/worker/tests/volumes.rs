@@ -240,6 +240,28 @@ async fn pod_waits_only_for_volumes_that_it_mounts() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn downward_api_volume_follows_labels_and_annotations() {
+    let dir = TempDir::new();
+    let fields = ["labels", "annotations"];
+    let items = fields.map(
+        |field| json!({"path": field, "fieldRef": {"fieldPath": format!("metadata.{field}")}}),
+    );
+    let mut spec = one_container(json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]}));
+    spec["spec"]["volumes"] = json!([{"name": "v", "downwardAPI": {"items": items}}]);
+    let mut rig = Rig::over(spec, Some(dir.clone())).await;
+    rig.advance(SECOND).await;
+    for field in fields {
+        rig.pod["metadata"][field] = json!({"version": "new"});
+        rig.update_pod();
+        rig.advance(SECOND).await;
+        let text = std::fs::read_to_string(dir.join("pods/u1/volumes/v").join(field)).unwrap();
+        assert!(text.contains("version=\"new\""), "{field}: {text}");
+    }
+    rig.delete(0);
+    rig.advance(SECOND).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn missing_source_does_not_block_updates_of_other_volumes() {
     let dir = TempDir::new();
     let names = ["first", "second"];
