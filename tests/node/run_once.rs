@@ -38,7 +38,7 @@ async fn results_stay_when_containers_are_removed_and_the_cluster_restarts() {
     .await;
     let finished = container_id(&before, 0);
     assert_eq!(docker(&["rm", &finished]), finished);
-    cluster.run_ok(&["down"]);
+    cluster.run_ok(&["down", "--now"]);
     cluster.restart_stopped();
     let after = pod_where(&kubectl, "once", "the pod has failed", |status| {
         status["phase"] == "Failed"
