@@ -33,7 +33,7 @@ const INTERNAL_WRITERS: &[&str] = &[
     "control-plane/apiserver/src/verbs/batch.rs",
     "control-plane/apiserver/src/verbs/batch/staging.rs",
     "control-plane/apiserver/src/verbs/list.rs",
-    "control-plane/server/src/setting.rs",
+    "bin/server/src/setting.rs",
 ];
 
 const MAX_FILE_LINES: usize = 600;
@@ -264,7 +264,7 @@ fn no_file_is_called_mod_rs() {
 
 #[test]
 fn metric_names_appear_only_in_the_catalog() {
-    let metrics = root().join("crates/base/src/metrics.rs");
+    let metrics = root().join("crates/base/base/src/metrics.rs");
     for (name, _, _) in kontiki_base::metrics::CATALOG {
         let quoted = format!("\"kontiki_{name}\"");
         for (path, text) in project_sources() {

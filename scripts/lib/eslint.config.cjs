@@ -3,7 +3,7 @@
 const js = require('@eslint/js');
 const globals = require('globals');
 
-const DASHBOARD = 'crates/control-plane/dashboard/assets/**';
+const DASHBOARD = 'crates/tools/dashboard/assets/**';
 const PARSE_MARKUP = ['innerHTML', 'outerHTML', 'insertAdjacentHTML', 'setHTMLUnsafe', 'createContextualFragment', 'srcdoc'];
 
 module.exports = [

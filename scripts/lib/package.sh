@@ -13,7 +13,7 @@ stage_files() {
     run_kontiki completion zsh >"$usr/share/zsh/site-functions/_kontiki"
     run_kontiki completion fish >"$usr/share/fish/vendor_completions.d/kontiki.fish"
     install -D -m 644 -t "$usr/share/doc/kontiki" "$ROOT"/{README.md,CHANGELOG.md,LICENSE}
-    install -D -m 644 -t "$usr/share/doc/kontiki/examples" "$ROOT"/cluster-configs/*.toml "$ROOT/crates/cli/kontiki/samples/app.yaml"
+    install -D -m 644 -t "$usr/share/doc/kontiki/examples" "$ROOT"/cluster-configs/*.toml "$ROOT/crates/bin/kontiki/samples/app.yaml"
     third_party_licenses | gzip -n >"$usr/share/doc/kontiki/THIRD-PARTY-LICENSES.gz"
     chmod -R u=rwX,go=rX "$usr"
 }

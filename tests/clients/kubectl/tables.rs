@@ -426,9 +426,9 @@ pub(super) const DELETE: &[Line] = &[
     line("delete namespace team --timeout=60s", &["deleted"]),
 ];
 
-const CRONTAB_CRD: &str = include_str!("../../../crates/cli/kontiki/samples/crontabs.yaml");
+const CRONTAB_CRD: &str = include_str!("../../../crates/bin/kontiki/samples/crontabs.yaml");
 
-const CRONTAB: &str = include_str!("../../../crates/cli/kontiki/samples/crontab.yaml");
+const CRONTAB: &str = include_str!("../../../crates/bin/kontiki/samples/crontab.yaml");
 
 /// CustomResourceDefinitions and custom resources.
 pub(super) const CUSTOM: &[Line] = &[

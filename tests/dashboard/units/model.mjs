@@ -3,10 +3,10 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { parseQuantity } from '../../../crates/control-plane/dashboard/assets/model/objects.js';
-import { PODS } from '../../../crates/control-plane/dashboard/assets/model/pods.js';
-import { WORKLOADS } from '../../../crates/control-plane/dashboard/assets/model/workloads.js';
-import { checks } from '../../../crates/control-plane/dashboard/assets/views/health.js';
+import { parseQuantity } from '../../../crates/tools/dashboard/assets/model/objects.js';
+import { PODS } from '../../../crates/tools/dashboard/assets/model/pods.js';
+import { WORKLOADS } from '../../../crates/tools/dashboard/assets/model/workloads.js';
+import { checks } from '../../../crates/tools/dashboard/assets/views/health.js';
 
 const containers = [{ name: 'web', image: 'web:1' }];
 

@@ -3,9 +3,9 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 
-import { Collection } from '../../../crates/control-plane/dashboard/assets/client/collection.js';
-import { LogStream } from '../../../crates/control-plane/dashboard/assets/client/log-stream.js';
-import { LogFeed } from '../../../crates/control-plane/dashboard/assets/model/log-feed.js';
+import { Collection } from '../../../crates/tools/dashboard/assets/client/collection.js';
+import { LogStream } from '../../../crates/tools/dashboard/assets/client/log-stream.js';
+import { LogFeed } from '../../../crates/tools/dashboard/assets/model/log-feed.js';
 import { fakeServer } from '../support/fake-server.mjs';
 
 const object = (name, resourceVersion) => ({ metadata: { uid: name, name, namespace: '', resourceVersion } });

@@ -178,7 +178,7 @@ mod tests {
     fn resource_constants_name_built_in_kinds() {
         // Gateway API kinds are CustomResourceDefinitions, and `.internal` resources are not served.
         let is_built_in = |name: &&str| !name.ends_with(".gateway.networking.k8s.io");
-        let source = include_str!("../../../base/src/resources.rs");
+        let source = include_str!("../../../base/base/src/resources.rs");
         let (_, table) = source.split_once("CONFIG_MAPS").unwrap();
         let (table, _) = table.split_once("CLUSTER_IP_CLAIMS").unwrap();
         let names: Vec<&str> = table.split('"').skip(1).step_by(2).collect();
