@@ -6,11 +6,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use serde_json::Value;
 
-use super::metadata;
+use super::{metadata, workspace_hack};
 
 /// Licences that are compatible with Apache-2.0. MPL-2.0 is a per-file copyleft, so such a crate must not be edited here.
 const LICENSES: &[&str] = &[
@@ -44,17 +43,9 @@ const BANNED: &[(&str, &str)] = &[
 /// Dependencies that only generated code uses.
 const GENERATED: &[&str] = &["prost-types", "tonic-prost"];
 
-/// The target triple of this machine.
-fn host() -> String {
-    let output = Command::new("rustc").arg("-vV").output().unwrap();
-    let text = String::from_utf8(output.stdout).unwrap();
-    let line = text.lines().find_map(|line| line.strip_prefix("host: "));
-    line.unwrap().to_owned()
-}
-
 /// All packages of the lock file that this platform builds.
 fn packages() -> Vec<Value> {
-    let metadata = metadata(&["--locked", "--filter-platform", &host()]);
+    let metadata = metadata(&["--locked", "--filter-platform", "host-tuple"]);
     let packages = metadata["packages"].as_array().unwrap().clone();
     assert!(packages.len() > 100, "only {} packages", packages.len());
     packages
@@ -104,6 +95,9 @@ fn banned_crates_are_absent() {
 fn no_dependency_is_unused() {
     let is_between_names = |c: char| !(c.is_alphanumeric() || c == '_');
     for package in super::packages() {
+        if package["name"] == workspace_hack::NAME {
+            continue;
+        }
         let manifest = Path::new(package["manifest_path"].as_str().unwrap());
         let mut sources = super::sources(manifest.parent().unwrap());
         // Examples may be elsewhere.
@@ -123,10 +117,22 @@ fn no_dependency_is_unused() {
             let name = renamed.or(dependency["name"].as_str()).unwrap();
             let is_named = names.contains(name.replace('-', "_").as_str());
             assert!(
-                is_named || GENERATED.contains(&name),
+                is_named || GENERATED.contains(&name) || name == workspace_hack::NAME,
                 "{} does not use {name}",
                 package["name"]
             );
         }
+    }
+}
+
+#[test]
+fn workspace_hack_has_no_dependency_of_its_own() {
+    let packages = super::packages();
+    let (hack, others): (Vec<_>, Vec<_>) =
+        packages.iter().partition(|package| package["name"] == workspace_hack::NAME);
+    let used: BTreeSet<_> =
+        others.into_iter().flat_map(|package| super::dependencies(package, true)).collect();
+    for name in super::dependencies(hack[0], true) {
+        assert!(used.contains(name), "only {} uses {name}", workspace_hack::NAME);
     }
 }

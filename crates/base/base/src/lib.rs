@@ -13,6 +13,4 @@ pub mod random;
 pub mod resources;
 pub mod status;
 pub mod task;
-#[cfg(feature = "tls")]
-pub mod tls;
 pub mod trace;

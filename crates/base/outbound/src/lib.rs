@@ -3,6 +3,7 @@
 
 mod authorities;
 pub mod direct;
+mod insecure;
 mod proxy;
 mod self_signed;
 #[cfg(test)]
@@ -16,6 +17,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 
+pub use self::insecure::insecure_client_config;
 pub use self::proxy::Proxies;
 pub use self::tls::{Identity, Trust};
 

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use kontiki_base::tls::AcceptAnyCertificate;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
@@ -11,6 +10,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
+use crate::insecure::AcceptAnyCertificate;
 use crate::self_signed::SelfSignedVerifier;
 use crate::{Error, authorities, env_var};
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use kontiki_base::limits::OUTBOUND_CONNECT_TIMEOUT;
 use kontiki_base::status::{Reason, Status};
-use kontiki_base::tls::insecure_client_config;
+use kontiki_outbound::insecure_client_config;
 use rustls::pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio_rustls::TlsConnector;

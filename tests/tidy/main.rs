@@ -5,10 +5,9 @@
     reason = "clippy only allows `unwrap` in the tests themselves"
 )]
 
-#[path = "tidy/dependencies.rs"]
 mod dependencies;
-#[path = "tidy/monitoring.rs"]
 mod monitoring;
+mod workspace_hack;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -40,7 +39,7 @@ const MAX_FILE_LINES: usize = 600;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("..")
+        .join("../..")
         .canonicalize()
         .unwrap()
 }
@@ -52,15 +51,14 @@ fn packages() -> Vec<Value> {
 
 /// The output of `cargo metadata` with these flags.
 fn metadata(flags: &[&str]) -> Value {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--format-version", "1"])
-        .args(flags)
-        .current_dir(root())
-        .output()
-        .unwrap();
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{stderr}");
-    serde_json::from_slice(&output.stdout).unwrap()
+    serde_json::from_str(&cargo(&[&["metadata", "--format-version", "1"], flags].concat())).unwrap()
+}
+
+/// Runs cargo in the workspace, and returns its output.
+fn cargo(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
 }
 
 fn dependencies(package: &Value, with_dev: bool) -> impl Iterator<Item = &str> {
